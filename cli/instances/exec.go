@@ -15,18 +15,20 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"github.com/spf13/cobra"
-	"golang.org/x/term"
 )
 
 // ExecCommand returns `colloid exec`.
 func ExecCommand(a *client.App) *cobra.Command {
-	var interactive, terminal, framed bool
+	var streams StreamFlags
+	var framed bool
 	var user string
 	var variables []string
 
@@ -36,13 +38,15 @@ func ExecCommand(a *client.App) *cobra.Command {
 		Short:             "Run a command in a replica",
 		Long: `Runs a command in a replica on any host, with the replica's user, cgroup and namespaces. Select the replica with
 WORKLOAD/INDEX, as numbered by "colloid ps", or with WORKLOAD@CELL. Host policy must allow exec and list your
-key; see "colloid trust operator". Use -it for an interactive shell.
+key; see "colloid trust operator".
+
+Standard input is forwarded. The command gets a terminal if your standard input and output are terminals.
 
 Signals are forwarded to the command. A second INT, TERM, HUP or QUIT closes the connection and kills it.
 
 The exit status is the command's, 128+n if signal n killed it, 126 if it could not be started (127 outside a
 container), or 255 if the connection was lost.`,
-		Example:     "  colloid exec -it web/0 -- sh",
+		Example:     "  colloid exec web sh\n  colloid exec -T db psql -U postgres < dump.sql",
 		Args:        cobra.MinimumNArgs(2),
 		Annotations: client.Properties{Streams: true, TakesWords: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -60,7 +64,8 @@ container), or 255 if the connection was lost.`,
 				}
 			}
 
-			request := &attach.Request{Arguments: words, Terminal: terminal, Input: interactive, User: user, Environment: variables}
+			request := &attach.Request{Arguments: words, Input: streams.Input, User: user, Environment: variables}
+			request.Terminal = framed || streams.WantsTerminal(a)
 			if framed {
 				if err := useFramedInput(a, request); err != nil {
 					return err
@@ -73,10 +78,7 @@ container), or 255 if the connection was lost.`,
 	command.Flags().SetInterspersed(false)
 	command.Flags().StringVarP(&user, "user", "u", "", "run as USER[:GROUP] of the container")
 	command.Flags().StringArrayVarP(&variables, "env", "e", nil, "set NAME=VALUE, or pass on your own NAME; may be repeated")
-	command.Flags().BoolVarP(&interactive, "interactive", "i", false, "forward standard input")
-	command.Flags().BoolVarP(&terminal, "tty", "t", false, "allocate a terminal")
-	command.Flags().BoolP("no-tty", "T", false, "use no terminal, which is the default")
-	command.MarkFlagsMutuallyExclusive("tty", "no-tty")
+	streams.Register(command.Flags())
 	command.Flags().BoolVar(&framed, "framed", false, "read input and terminal sizes as frames, for the web console")
 	_ = command.Flags().MarkHidden("framed") // the flag exists
 	return command

@@ -41,12 +41,13 @@ type jobFlags struct {
 // RunJobCommand returns `colloid run`.
 func RunJobCommand(a *client.App) *cobra.Command {
 	var flags jobFlags
+	var streams instances.StreamFlags
 	command := &cobra.Command{
 		Use:   "run [flags] IMAGE|SERVICE [ARGUMENT...]",
 		Short: "Run a one-off job and print its output",
-		Long: `Runs an image once on some host, connected to this command's standard output and standard error, and to its
-standard input unless that is a terminal. Every byte is delivered, and nothing is logged. The job is deleted afterwards.
-With -t, the job gets a terminal and your input, as for an interactive shell.
+		Long: `Runs an image once on some host, connected to this command's standard input, output and error.
+Every byte is delivered, and nothing is logged. The job is deleted afterwards.
+The job gets a terminal if your standard input and output are terminals.
 
 The exit status is the job's, or 125 if it could not run or the connection was lost. The job is then killed, and never
 runs a second time. Signals are forwarded to it; a second Ctrl-C kills it.
@@ -64,6 +65,7 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 		Args:        cobra.MinimumNArgs(1),
 		Annotations: client.Properties{Streams: true, TakesWords: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
+			flags.input, flags.terminal = streams.Input, streams.WantsTerminal(a)
 			flags.files.compose.Services = arguments[:1]
 			block, err := flags.template(a, arguments[0])
 			if err != nil {
@@ -78,9 +80,6 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 			flags.makeJob(a, &block, arguments)
 			token := rand.Text()
 			block.Spec.Client = workload.ClientDigest(token)
-			if !command.Flags().Changed("interactive") {
-				flags.input = flags.terminal || !instances.HasTerminalInput(a)
-			}
 			if err := block.Spec.Validate(); err != nil {
 				return Rejected(err.Error())
 			}
@@ -109,15 +108,12 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 	set.StringArrayVar(&flags.networks, "network", nil, "network to join; may be repeated")
 	set.StringVarP(&flags.user, "user", "u", "", "run as USER[:GROUP]")
 	set.StringVar(&flags.entrypoint, "entrypoint", "", "replace the image's entrypoint")
-	set.BoolVarP(&flags.input, "interactive", "i", false, "forward standard input even if it is a terminal; -i=false never does")
-	set.BoolVarP(&flags.terminal, "tty", "t", false, "allocate a terminal")
+	streams.Register(set)
 	set.BoolVar(&flags.keep, "keep", false, "do not delete the job afterwards, even on Ctrl-C")
 	set.BoolVar(&flags.noDependencies, "no-deps", false, "do not start the dependencies of a Compose service")
 
-	// Commands that were written for Docker have these.
+	// Commands that were written for Docker have this flag.
 	set.Bool("rm", false, "delete the job afterwards, which is the default")
-	set.BoolP("no-tty", "T", false, "use no terminal, which is the default")
-	command.MarkFlagsMutuallyExclusive("tty", "no-tty")
 	command.MarkFlagsMutuallyExclusive("rm", "keep")
 	return command
 }

@@ -269,7 +269,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 		t.Fatal(out)
 	}
 
-	if out := f.run(from, 0, "exec", "-t", "hello/0", "--", "stty", "size"); strings.TrimSpace(out) == "" {
+	if out := f.run(from, 0, "exec", "-T=false", "hello/0", "--", "stty", "size"); strings.TrimSpace(out) == "" {
 		t.Log("no size without a terminal:", out)
 	}
 

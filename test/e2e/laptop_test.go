@@ -86,7 +86,7 @@ services:
 }
 
 func (f remoteFixture) attach() {
-	f.expect(7, "echo in | colloid exec -i shop-db/0 -- sh -c 'cat; exit 7'", "in\n")
+	f.expect(7, "echo in | colloid exec -T shop-db sh -c 'cat; exit 7'", "in\n")
 	f.shell("echo piped | colloid run "+f.n.in("idle:1")+" cat", "piped\n")
 
 	trapping, _ := f.background(`exec colloid exec shop-db/0 -- sh -c 'trap "exit 9" INT; echo ready; while :; do sleep 0.1; done'`)

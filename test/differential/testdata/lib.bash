@@ -49,9 +49,9 @@ else
 	down() { colloid delete -p "$project" >&2; }
 	control() { colloid "$1" --wait --timeout 3m "$project${2:+-$2}" >&2; }
 	scale() { colloid scale --wait "$project-$1" >&2; }
-	execute() { colloid exec -i -T "$project-$1/0" -- "${@:2}"; }
+	execute() { colloid exec -T "$project-$1/0" -- "${@:2}"; }
 	run() { colloid run --rm -T "$@"; }
-	interactive='colloid run --rm -t'
+	interactive='colloid run --rm'
 	logs() { colloid logs "$project-$1/0"; }
 	check() {
 		if ! said=$(colloid convert -f compose.yaml 2>&1 >/dev/null); then
