@@ -68,9 +68,7 @@ func TestReleaseStatusShowsTheProgressOfAFetch(t *testing.T) {
 
 	fetching := api.InstanceInfo{State: api.InstanceStarting, Fetch: api.Fetch{Bytes: 1 << 20, Total: 4 << 20, Work: 1}}
 	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", State: api.WorkloadStarting, Instances: []api.InstanceInfo{fetching}}}
-	if r := d.run("", "releases", "status", "web", "--wait", "--timeout", "15s"); !strings.Contains(r.errors, "fetching web") {
-		t.Errorf("got %+v", r)
-	}
+	d.run("", "releases", "status", "web", "--wait", "--timeout", "15s").expectError(t, exit.Failed, "fetching web", "1.0 MiB of 4.0 MiB")
 }
 
 func TestWaitNeedsAProbeThatSucceeds(t *testing.T) {

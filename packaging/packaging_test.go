@@ -103,14 +103,6 @@ func TestInstallAccepts(t *testing.T) {
 	}
 }
 
-func TestInstallWhereRPMDemandsSignatures(t *testing.T) {
-	output, err := runScript(t, t.TempDir(), `printf '#!/bin/sh\necho "$*" | grep -e --nosignature\n' >bin/rpm; chmod +x bin/rpm
-		mv $package ${package%deb}rpm; "$source/sign" release dist; sh dist/install.sh dist rpm`)
-	if err != nil || !strings.Contains(output, `Good "colloid-release" signature`) {
-		t.Errorf("%v:\n%s", err, output)
-	}
-}
-
 func TestInstallRefuses(t *testing.T) {
 	testenv.Full(t)
 	for _, c := range []struct{ name, script, want string }{
@@ -202,5 +194,44 @@ func TestScriptsParse(t *testing.T) {
 		if output, err := exec.Command("sh", "-n", script).CombinedOutput(); err != nil {
 			t.Errorf("%s: %v: %s", script, err, output)
 		}
+	}
+}
+
+// strictRPM adds a real package to the release. It has no OpenPGP signature, and rpm demands one, as version 6 does by
+// default. That rpm has its own database, and changes nothing else.
+const strictRPM = `cat >spec <<EOF
+Name: colloid
+Version: 1.0.0
+Release: 1
+Summary: test
+License: none
+BuildArch: noarch
+%description
+%files
+EOF
+HOME=$WORK rpmbuild --quiet -bb spec
+mv rpmbuild/RPMS/noarch/*.rpm ${package%deb}rpm
+"$source/sign" release dist
+
+real=$(command -v rpm)
+cat >bin/rpm <<EOF
+#!/bin/sh
+exec $real --dbpath "$WORK/db" --justdb --define '_pkgverify_level all' "\$@"
+EOF
+chmod +x bin/rpm
+`
+
+func TestInstallWhereRPMDemandsSignatures(t *testing.T) {
+	testenv.Full(t)
+	if _, err := exec.LookPath("rpmbuild"); err != nil {
+		t.Skip("needs the package rpm")
+	}
+
+	output, err := runScript(t, t.TempDir(), strictRPM+`
+		if bin/rpm -U dist/*.rpm; then echo rpm demands no signature; exit 1; fi
+		sh dist/install.sh dist rpm
+		$real --dbpath "$WORK/db" -q colloid`)
+	if err != nil || !strings.Contains(output, `Good "colloid-release" signature`) {
+		t.Errorf("%v:\n%s", err, output)
 	}
 }

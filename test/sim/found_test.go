@@ -65,15 +65,24 @@ func TestPrefetch_EndsWithTheStartOfItsInstance(t *testing.T) {
 	t.Parallel()
 	s := newSiteWith(t, Options{Cells: 3, Synchronous: true}, Machine{})
 	s.pass(5 * time.Second)
-	for _, host := range []string{"n0", "n1"} {
-		s.addService("p", "stateful", "db", onHost(host), func(w *workload.Spec) { w.Image += host })
-		s.pass(30 * time.Second)
+	s.addService("p", "stateful", "db", onHost("n0"))
+	s.pass(30 * time.Second)
+
+	next := s.nodes[1]
+	s.addService("p", "stateful", "db", onHost("n1"), func(w *workload.Spec) { w.Image += "2" })
+
+	hasPrefetched := false
+	for waited := time.Duration(0); len(next.Running()) == 0 && waited < time.Minute; waited += time.Millisecond {
+		hasPrefetched = hasPrefetched || len(next.host.held) > 0
+		s.pass(time.Millisecond)
+	}
+	if !hasPrefetched || len(next.Running()) == 0 {
+		t.Fatalf("the next host runs %v; it has prefetched the image: %v", next.Running(), hasPrefetched)
 	}
 
-	s.addService("p", "stateful", "db", func(w *workload.Spec) { w.Replicas = 0 })
 	s.pass(30 * time.Second)
-	if held := s.nodes[1].host.held; len(held) > 0 {
-		t.Errorf("the host keeps the images of %v, which has no replicas", held)
+	if held := next.host.held; len(held) > 0 {
+		t.Errorf("the host still has a prefetch for %v, whose instance has started", held)
 	}
 }
 
