@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"slices"
@@ -6,13 +6,14 @@ import (
 	"testing"
 
 	"colloid.net/ipc/api"
+	"colloid.net/test/clitest"
 )
 
 // Completion offers cells, workloads or replicas, never file names.
 func TestArgumentCompletion(t *testing.T) {
-	d := newFake(t)
-	d.status.Cells = []api.CellInfo{{ID: "a1b2c3d4e5f60718"}}
-	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Instances: []api.InstanceInfo{{Slot: 0}, {Slot: 1}}}}
+	d := clitest.New(t)
+	d.Status.Cells = []api.CellInfo{{ID: "a1b2c3d4e5f60718"}}
+	d.Status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Instances: []api.InstanceInfo{{Slot: 0}, {Slot: 1}}}}
 	for line, want := range map[string][]string{
 		"cells drain":    {"a1b2c3d4e5f60718"},
 		"cells uncordon": {"a1b2c3d4e5f60718"},
@@ -22,13 +23,13 @@ func TestArgumentCompletion(t *testing.T) {
 		"exec":           {"web/0", "web/1"},
 	} {
 		words := strings.Fields("__complete " + line)
-		r := d.run("", append(words, want[0][:1])...)
-		got := strings.Fields(r.output)
+		r := d.Run("", append(words, want[0][:1])...)
+		got := strings.Fields(r.Output)
 		if !slices.Equal(got, append(want, ":4")) { // 4 is ShellCompDirectiveNoFileComp
 			t.Errorf("%s: %q, want %q", line, got, want)
 		}
-		if r := d.run("", append(words, "x", "")...); line != "exec" && strings.TrimSpace(r.output) != ":4" {
-			t.Errorf("%s with an argument: %q", line, r.output)
+		if r := d.Run("", append(words, "x", "")...); line != "exec" && strings.TrimSpace(r.Output) != ":4" {
+			t.Errorf("%s with an argument: %q", line, r.Output)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"os"
@@ -9,8 +9,10 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"colloid.net/cli"
 	"colloid.net/cli/exit"
 	"colloid.net/ipc/api"
+	"colloid.net/test/clitest"
 )
 
 // below returns the visible commands at every level below parent.
@@ -25,7 +27,7 @@ func below(parent *cobra.Command) (all []*cobra.Command) {
 }
 
 func TestTopLevelStaysSmall(t *testing.T) {
-	top := slices.DeleteFunc(below(Commands()), func(c *cobra.Command) bool { return c.Parent().HasParent() })
+	top := slices.DeleteFunc(below(cli.Commands()), func(c *cobra.Command) bool { return c.Parent().HasParent() })
 	if len(top) > 36 {
 		t.Errorf("%d commands at the top level: put new ones below a noun", len(top))
 	}
@@ -35,7 +37,7 @@ func TestOneSpellingForOneMeaning(t *testing.T) {
 	shorthands := map[string]string{"p": "project-name", "o": "output", "y": "yes"}
 	types := map[string]string{"wait": "bool", "follow": "bool", "timeout": "duration"}
 
-	for _, command := range below(Commands()) {
+	for _, command := range below(cli.Commands()) {
 		if name := command.Name(); name == "list" || name == "remove" {
 			t.Errorf("%s: use ls or rm", command.CommandPath())
 		}
@@ -59,11 +61,11 @@ func TestWordsOfOtherToolsSuggestOurs(t *testing.T) {
 		"up -d": "apply", "down": "delete", "nodes": "cells", "inspect web": "get", "drain one": "cells drain",
 		"login": "images login", "netcheck": "network check",
 	} {
-		runCommand("", nil, strings.Fields(typed)...).expectError(t, exit.Usage, "did you mean `colloid "+want+"`")
+		clitest.Run("", nil, strings.Fields(typed)...).ExpectError(t, exit.Usage, "did you mean `colloid "+want+"`")
 	}
 
-	root := Commands()
-	for _, line := range synonyms {
+	root := cli.Commands()
+	for _, line := range cli.Synonyms {
 		if word := unknownWord(root, strings.Fields(line)); word != "" {
 			t.Errorf("colloid %s: %s is unknown", line, word)
 		}
@@ -88,7 +90,7 @@ func unknownWord(root *cobra.Command, words []string) string {
 }
 
 func TestBesideAComposeFile(t *testing.T) {
-	d := newFake(t)
+	d := clitest.New(t)
 	t.Chdir(t.TempDir())
 	for name, text := range map[string]string{
 		"compose.yaml":          "name: shop\nservices: {web: {image: example.org/web:1}}",
@@ -99,18 +101,18 @@ func TestBesideAComposeFile(t *testing.T) {
 		}
 	}
 
-	d.run("", "apply").expect(t, 0, "shop-web created\n")
-	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.shop-web", Project: "shop", Replicas: 2}}
+	d.Run("", "apply").Expect(t, 0, "shop-web created\n")
+	d.Status.Workloads = []api.WorkloadStatus{{Key: "spread.shop-web", Project: "shop", Replicas: 2}}
 	for line, want := range map[string]string{"get web": "replicas 2", "ps web": "shop-web/1", "convert": "shop-web"} {
-		if r := d.run("", strings.Fields(line)...); !strings.Contains(r.output, want) {
-			t.Errorf("%s: output %q, errors %q", line, r.output, r.errors)
+		if r := d.Run("", strings.Fields(line)...); !strings.Contains(r.Output, want) {
+			t.Errorf("%s: output %q, errors %q", line, r.Output, r.Errors)
 		}
 	}
-	d.run("", "restart", "web").expect(t, 0, "shop-web restarting\n")
-	d.run("", "exec", "web/0", "--", "true").expectError(t, exit.Failed, "shop-web/0 has no instance")
+	d.Run("", "restart", "web").Expect(t, 0, "shop-web restarting\n")
+	d.Run("", "exec", "web/0", "--", "true").ExpectError(t, exit.Failed, "shop-web/0 has no instance")
 
 	// An unset shell variable must not delete the project, and a workload's own name means the same everywhere.
-	d.run("", "delete").expectError(t, exit.Usage, "-p PROJECT")
-	d.status.Workloads = append(d.status.Workloads, api.WorkloadStatus{Key: d.hold(web2)})
-	d.run("", "delete", "web").expect(t, 0, "web deleted\n")
+	d.Run("", "delete").ExpectError(t, exit.Usage, "-p PROJECT")
+	d.Status.Workloads = append(d.Status.Workloads, api.WorkloadStatus{Key: d.Hold(clitest.Web2)})
+	d.Run("", "delete", "web").Expect(t, 0, "web deleted\n")
 }

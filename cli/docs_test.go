@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"flag"
@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"colloid.net/cli"
 )
 
 var rewriteReference = flag.Bool("rewrite", false, "regenerate the CLI reference and the transcripts")
@@ -15,9 +17,9 @@ var rewriteReference = flag.Bool("rewrite", false, "regenerate the CLI reference
 const referenceDirectory = "../docs/reference/"
 
 func TestReferenceIsCurrent(t *testing.T) {
-	described := describeJSON(t, Commands())
+	described := describeJSON(t, cli.Commands())
 	for name, want := range map[string]string{
-		"cli.md":          renderReference(Commands()),
+		"cli.md":          renderReference(cli.Commands()),
 		"json.md":         described.page(),
 		"cli.schema.json": described.schemaText(t),
 	} {

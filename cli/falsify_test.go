@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"bytes"
@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
+	"colloid.net/test/clitest"
 )
 
 // walk calls visit for a value and for everything in it. All elements of a list or a map have the same path. visit may
@@ -63,10 +64,10 @@ var temptations = map[string][]string{
 	"Cells[].Arch":            {"arm64"},
 	"Volumes[].Replication":   {"sync"},
 	"Volumes[].Workloads[]":   {"spread.old"},
-	"Cell.ID":                 {cellID("host4")},
+	"Cell.ID":                 {clitest.CellID("host4")},
 	"Outcome":                 {"failed"},
 	"Cells[].HostDirectories": {"data"},
-	"Dependents":              {cellID("host2")},
+	"Dependents":              {clitest.CellID("host2")},
 	"Volumes":                 {"/planted"},
 	"Rotated":                 {"TOKEN"},
 	"Sealed":                  {"file /data mode=0444"},

@@ -1,15 +1,17 @@
-package cli
+package cli_test
 
 import (
 	"os"
 	"runtime"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/cli/exit"
 	"colloid.net/cli/host/launcher"
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
-	"golang.org/x/sys/unix"
+	"colloid.net/test/clitest"
 )
 
 // The launcher sets the socket's group and the daemon checks it, so they must agree on its name.
@@ -24,21 +26,21 @@ func TestReadGroupNameIsConsistent(t *testing.T) {
 func TestPermissionErrorListsGroups(t *testing.T) {
 	testenv.Needs(t, testenv.OtherUsers)
 
-	d := newFake(t)
-	if err := os.Chmod(d.path, 0o600); err != nil {
+	d := clitest.New(t)
+	if err := os.Chmod(d.Socket, 0o600); err != nil {
 		t.Fatal(err)
 	}
 
-	done := make(chan result)
+	done := make(chan clitest.Result)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		const nobody = 65534
 		if _, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, nobody, nobody, nobody); errno != 0 {
-			done <- result{errors: errno.Error()}
+			done <- clitest.Result{Errors: errno.Error()}
 			return
 		}
-		done <- d.runWith("", map[string]string{}, "status")
+		done <- d.RunWith("", map[string]string{}, "status")
 	}()
 
-	(<-done).expectError(t, exit.Failed, "permission denied", "group "+api.GroupRead, api.GroupWrite)
+	(<-done).ExpectError(t, exit.Failed, "permission denied", "group "+api.GroupRead, api.GroupWrite)
 }

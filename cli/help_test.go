@@ -1,19 +1,22 @@
-package cli
+package cli_test
 
 import (
 	"regexp"
 	"strings"
 	"testing"
 
-	"colloid.net/cli/client"
-	"colloid.net/cli/host"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"colloid.net/cli"
+	"colloid.net/cli/client"
+	"colloid.net/cli/host"
+	"colloid.net/test/clitest"
 )
 
 func TestDaemonFlagsHaveTheirOwnHelpTopic(t *testing.T) {
-	root := runCommand("", nil, "--help").output
-	topic := runCommand("", nil, "help", "daemon-flags").output
+	root := clitest.Run("", nil, "--help").Output
+	topic := clitest.Run("", nil, "help", "daemon-flags").Output
 
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	host.RegisterCellFlags(new(client.CellFlags), flags)
@@ -37,7 +40,7 @@ func TestEveryCommandHasExample(t *testing.T) {
 		shown := false
 		for _, match := range invocation.FindAllStringSubmatch(command.Example, -1) {
 			line, _, _ := strings.Cut(match[1], " #")
-			if err := CheckArguments(strings.Fields(line)); err != nil {
+			if err := cli.CheckArguments(strings.Fields(line)); err != nil {
 				t.Errorf("%s: example %q: %v", command.CommandPath(), match[0], err)
 			}
 
@@ -53,5 +56,5 @@ func TestEveryCommandHasExample(t *testing.T) {
 		}
 	}
 
-	check(rootCommand(&client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}))
+	check(cli.Commands())
 }

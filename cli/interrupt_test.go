@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"context"
@@ -6,33 +6,17 @@ import (
 	"net"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"colloid.net/cli"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/testenv"
-	"golang.org/x/sys/unix"
+	"colloid.net/test/clitest"
 )
-
-// sharedBuffer is safe for concurrent use. An abandoned command keeps writing in a test, where the process does not exit.
-type sharedBuffer struct {
-	mutex sync.Mutex
-	text  strings.Builder
-}
-
-func (b *sharedBuffer) Write(p []byte) (int, error) {
-	b.mutex.Lock()
-	defer b.mutex.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *sharedBuffer) String() string {
-	b.mutex.Lock()
-	defer b.mutex.Unlock()
-	return b.text.String()
-}
 
 // Ctrl-C stops a command that is blocked on a pipe, a terminal or a hung daemon.
 func TestInterruptStopsBlockedCommand(t *testing.T) {
@@ -58,11 +42,11 @@ func TestInterruptStopsBlockedCommand(t *testing.T) {
 
 		ctx, interrupt := context.WithCancel(context.Background())
 		time.AfterFunc(100*time.Millisecond, interrupt)
-		var said sharedBuffer
+		var said clitest.SharedBuffer
 		code := make(chan int, 1)
 
 		go func() {
-			Main(ctx, append(strings.Fields(line), "--socket", deaf), client.Environment{
+			cli.Main(ctx, append(strings.Fields(line), "--socket", deaf), client.Environment{
 				Input: typed, Output: io.Discard, Errors: &said, Variable: func(string) string { return "" },
 				Abandon: func(status int) { code <- status },
 			})
@@ -89,9 +73,9 @@ func TestInterruptedWatchSucceeds(t *testing.T) {
 
 	ctx, interrupt := context.WithCancel(context.Background())
 	time.AfterFunc(100*time.Millisecond, interrupt)
-	var said sharedBuffer
+	var said clitest.SharedBuffer
 	code := make(chan int, 1)
-	go Main(ctx, []string{"status", "--watch", "--socket", deaf}, client.Environment{
+	go cli.Main(ctx, []string{"status", "--watch", "--socket", deaf}, client.Environment{
 		Output: io.Discard, Errors: &said, Variable: func(string) string { return "" },
 		Abandon: func(status int) { code <- status },
 	})

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"encoding/json"
@@ -9,15 +9,17 @@ import (
 	"github.com/invopop/jsonschema"
 	validator "github.com/santhosh-tekuri/jsonschema/v6"
 
+	"colloid.net/cli"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/ipc/api"
+	"colloid.net/test/clitest"
 )
 
 // newOutputCheck returns a function that validates the output of a command line. Unlike the published schema, it rejects
 // fields that are not described.
-func newOutputCheck(t *testing.T) func(line string, r result) {
-	root := Commands()
+func newOutputCheck(t *testing.T) func(line string, r clitest.Result) {
+	root := cli.Commands()
 	described := describeJSON(t, root)
 	for _, s := range described.definitions {
 		if s.Properties != nil {
@@ -35,7 +37,7 @@ func newOutputCheck(t *testing.T) func(line string, r result) {
 		t.Fatal(err)
 	}
 
-	return func(line string, r result) {
+	return func(line string, r clitest.Result) {
 		t.Helper()
 		command, _, err := root.Find(strings.Fields(line))
 		if err != nil {
@@ -47,18 +49,18 @@ func newOutputCheck(t *testing.T) func(line string, r result) {
 			t.Fatalf("%s: %v", line, err)
 		}
 
-		printed, err := validator.UnmarshalJSON(strings.NewReader(r.output))
+		printed, err := validator.UnmarshalJSON(strings.NewReader(r.Output))
 		if err == nil {
 			err = compiled.Validate(printed)
 		}
 		if err != nil {
-			t.Errorf("%s: %v\noutput %q, errors %q", line, err, r.output, r.errors)
+			t.Errorf("%s: %v\noutput %q, errors %q", line, err, r.Output, r.Errors)
 		}
 	}
 }
 
 func TestJSONIsDeclaredByEveryCommand(t *testing.T) {
-	for _, command := range below(Commands()) {
+	for _, command := range below(cli.Commands()) {
 		hasJSON := client.DeclaredJSON(command) != nil
 		if !command.HasSubCommands() && hasJSON == client.PropertiesOf(command).Streams {
 			t.Errorf("%s must either declare JSON or stream", command.CommandPath())
@@ -68,24 +70,24 @@ func TestJSONIsDeclaredByEveryCommand(t *testing.T) {
 
 func TestJSONMatchesTheSchema(t *testing.T) {
 	check := newOutputCheck(t)
-	d := newFake(t)
-	d.status = sampleStatus(d)
+	d := clitest.New(t)
+	d.Status = d.SampleStatus()
 	variables := map[string]string{"HOME": t.TempDir()}
 
 	for _, line := range []string{
 		"trust operator keygen", "trust operator show", "version", "contexts", "status", "status api", "ps", "events",
-		"explain spread.api", "get web", "releases status spread.api", "cell", "cells ls", "cells label " + ownActor, "volume", "volumes list",
+		"explain spread.api", "get web", "releases status spread.api", "cell", "cells ls", "cells label " + clitest.LocalCell, "volume", "volumes list",
 		"volumes df", "images ls", "network check", "network ingress", "network vips", "cluster token", "cluster token --generate",
 		"cluster token create", "cluster token ls", "diff -f -", "apply -f - --dry-run", "delete missing",
 	} {
-		check(line, d.runWith(web2, variables, strings.Fields(line+" -o json")...))
+		check(line, d.RunWith(clitest.Web2, variables, strings.Fields(line+" -o json")...))
 	}
 
 	for _, line := range []string{
 		"apply -f - --force", "scale web=3", "stop web", "start web", "restart web", "delete web",
-		"cells label " + ownActor + " zone=a", "cells uncordon " + ownActor, "cluster lock", "cluster token rotate",
+		"cells label " + clitest.LocalCell + " zone=a", "cells uncordon " + clitest.LocalCell, "cluster lock", "cluster token rotate",
 	} {
-		printed := d.runWith(web2, variables, strings.Fields(line+" -o json")...)
+		printed := d.RunWith(clitest.Web2, variables, strings.Fields(line+" -o json")...)
 		check(line, printed)
 		if got := resultOf(t, printed); got.ExitStatus == exit.OK && len(got.Objects) == 0 {
 			t.Errorf("%s lists no object", line)
@@ -94,7 +96,7 @@ func TestJSONMatchesTheSchema(t *testing.T) {
 }
 
 func TestJSONOfEachEffectHasACommand(t *testing.T) {
-	for _, command := range below(Commands()) {
+	for _, command := range below(cli.Commands()) {
 		switch effect := client.PropertiesOf(command).Effect; {
 		case effect == nil:
 		case !slices.ContainsFunc(client.DeclaredJSON(command), isResult):
@@ -110,40 +112,40 @@ func isResult(document any) bool {
 	return is
 }
 
-func resultOf(t *testing.T, r result) (printed client.Result) {
+func resultOf(t *testing.T, r clitest.Result) (printed client.Result) {
 	t.Helper()
-	if err := json.Unmarshal([]byte(r.output), &printed); err != nil || printed.ExitStatus != r.exit {
-		t.Fatalf("exit %d, output %q, errors %q: %v", r.exit, r.output, r.errors, err)
+	if err := json.Unmarshal([]byte(r.Output), &printed); err != nil || printed.ExitStatus != r.Exit {
+		t.Fatalf("exit %d, output %q, errors %q: %v", r.Exit, r.Output, r.Errors, err)
 	}
 	return printed
 }
 
 func TestJSONOfApplyHasTheReleaseAndItsURLs(t *testing.T) {
 	const text = "spread web {\n  image example.org/web:1\n  ingress shop.example.com port=80\n}\n"
-	d := newFake(t)
-	d.status.Ingress = &api.Ingress{Edges: []api.Edge{{Cell: ownActor, Up: true, HTTPS: []string{":8443"}}}}
+	d := clitest.New(t)
+	d.Status.Ingress = &api.Ingress{Edges: []api.Edge{{Cell: clitest.LocalCell, Up: true, HTTPS: []string{":8443"}}}}
 	wantRoutes := []client.RouteURL{{Workload: "web", URL: "https://shop.example.com:8443"}}
 
 	for _, want := range []string{"created", "unchanged"} {
-		got := resultOf(t, d.run(text, "apply", "-f", "-", "-o", "json"))
+		got := resultOf(t, d.Run(text, "apply", "-f", "-", "-o", "json"))
 		if !slices.Equal(got.Objects, []client.Object{{Kind: client.KindWorkload, Name: "web", Result: want}}) {
 			t.Fatalf("want web %s, got %+v", want, got)
 		}
 
-		release := client.ProjectRelease{Project: "web", Number: 1, ID: d.releases[0].ID, IsNew: want == "created"}
+		release := client.ProjectRelease{Project: "web", Number: 1, ID: d.Releases[0].ID, IsNew: want == "created"}
 		if !slices.Equal(got.Releases, []client.ProjectRelease{release}) || !slices.Equal(got.Routes, wantRoutes) {
 			t.Errorf("want %+v and %+v, got %+v", release, wantRoutes, got)
 		}
 
-		d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Replicas: 1}} // as a cell would now report
+		d.Status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Replicas: 1}} // as a cell would now report
 	}
 }
 
 func TestJSONOfAFailureClaimsNoChange(t *testing.T) {
-	d := newFake(t)
-	d.refuse[api.CodeSet] = refusal{api.ErrorInvalid, "no room"}
+	d := clitest.New(t)
+	d.Refuse[api.CodeSignedWrite] = clitest.Refusal(api.ErrorInvalid, "no room")
 
-	got := resultOf(t, d.run(web2, "apply", "-f", "-", "-o", "json"))
+	got := resultOf(t, d.Run(clitest.Web2, "apply", "-f", "-", "-o", "json"))
 	if got.ExitStatus == exit.OK || !strings.Contains(got.Error, "no room") || len(got.Objects)+len(got.Releases) > 0 {
 		t.Errorf("got %+v", got)
 	}

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"archive/tar"
@@ -20,16 +20,17 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli"
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/filetree"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
+	"colloid.net/test/clitest"
 )
 
 // signingCommands has, for each command that signs or deletes, the scripts that TestLyingHostObtainsNoSignature runs. A
@@ -71,7 +72,7 @@ var signingCommands = map[string][]string{
 	"trust rotate-root": {"trust rotate-root new.key --root-key root.key"},
 	"trust export":      {offlineRemoval},
 	"trust import":      {offlineRemoval},
-	"trust admit":       {"trust admit " + cellKey("host4").String()},
+	"trust admit":       {"trust admit " + clitest.CellKey("host4").String()},
 	"trust freeze":      {"trust freeze", "@ trust freeze"},
 	"trust unfreeze":    {"trust unfreeze"},
 
@@ -129,7 +130,7 @@ func TestEveryCommandIsClassifiedBySigning(t *testing.T) {
 			commands = append(commands, strings.TrimPrefix(command.CommandPath(), "colloid "))
 		}
 	}
-	visit(rootCommand(new(client.App)))
+	visit(cli.Commands())
 
 	listed := slices.AppendSeq(slices.Clone(otherCommands), maps.Keys(signingCommands))
 	for _, name := range commands {
@@ -149,11 +150,11 @@ func TestEveryCommandIsClassifiedBySigning(t *testing.T) {
 	}
 }
 
-// laptop is an operator's machine, with a context of the first three hosts of a signedCluster.
+// laptop is an operator's machine, with a context of the first three hosts of a clitest.Cluster.
 type laptop struct {
 	t          *testing.T
 	variables  map[string]string
-	initial    signedState
+	initial    clitest.State
 	controlled *trust.Store // in place of that of initial
 	outdated   *trust.Store // from before the last release, and before the removal of the admin mallory
 
@@ -183,7 +184,7 @@ func newLaptop(t *testing.T) *laptop {
 	l := &laptop{t: t, variables: map[string]string{"HOME": home, "OLD": "b", client.EnvironmentOperatorKey: "admin.key"}}
 
 	for _, name := range []string{"admin", "root", "ci"} {
-		l.write(name+".key", keyText(name))
+		l.write(name+".key", clitest.KeyText(name))
 	}
 	for version := 1; version <= 3; version++ {
 		l.write(fmt.Sprintf("shop%d.colloid", version), fmt.Sprintf(shopFile, testRegistry, version))
@@ -199,15 +200,11 @@ func newLaptop(t *testing.T) *laptop {
 	l.write("blog/compose.yaml", "services:\n  web: {image: "+testRegistry+"/blog:1}\n  gone: {image: "+testRegistry+"/gone:1}\n")
 
 	l.initial = l.deploy()
-	l.controlled = withControlPlane(l.initial.store)
+	l.controlled = withControlPlane(l.initial.Store)
 	l.write("control.backup", controlBackup(l.controlled))
 	l.write("blog/compose.yaml", "services:\n  web: {image: "+testRegistry+"/blog:1, environment: {V: 2}}\n"+
 		"  pinned: {image: \""+testRegistry+"/pinned:1@sha256:"+strings.Repeat("ab", 32)+"\"}\n")
 	return l
-}
-
-func keyText(name string) string {
-	return fmt.Sprintf("%s%x", filetree.KeyFilePrefix, trusttest.Private(name).Seed())
 }
 
 // installBuilder provides a docker command that has one image under every name.
@@ -231,12 +228,12 @@ func (l *laptop) installBuilder() {
 // withControlPlane returns the same statements in an epoch with a control plane on the first three hosts.
 func withControlPlane(direct *trust.Store) *trust.Store {
 	var members []string
-	for _, host := range signedHosts[:3] {
-		members = append(members, trust.MemberPrefix+cellID(host))
+	for _, host := range clitest.Hosts[:3] {
+		members = append(members, trust.MemberPrefix+clitest.CellID(host))
 	}
 
 	store := &trust.Store{Root: direct.Root}
-	for _, s := range trusttest.ControlRoster(signedClusterID, direct.Epoch+1, trust.Digest{1}, members...) {
+	for _, s := range trusttest.ControlRoster(clitest.ClusterID, direct.Epoch+1, trust.Digest{1}, members...) {
 		_, _ = store.Add(s)
 	}
 
@@ -251,26 +248,20 @@ func withControlPlane(direct *trust.Store) *trust.Store {
 }
 
 // deploy returns the state of a cluster that has been in use for a while.
-func (l *laptop) deploy() signedState {
-	c := &signedCluster{signedState: signedState{
-		store: &trust.Store{Cluster: signedClusterID}, keys: map[string][]byte{}, bodies: map[[32]byte][]byte{},
-		states: map[string]api.WorkloadState{"job.shop-migrate": api.WorkloadEnded},
-	}}
+func (l *laptop) deploy() clitest.State {
+	c := clitest.NewRemote(l.t, clitest.NewState())
+	c.States["job.shop-migrate"] = api.WorkloadEnded
+
 	must := func(script string) {
 		l.t.Helper()
-		if r := l.run(c, script); r.exit != exit.OK {
+		if r := l.run(c, script); r.Exit != exit.OK {
 			l.t.Fatalf("%s: %+v", script, r)
 		}
 	}
 	add := func(s *trust.Statement) {
-		if _, err := c.store.Add(s); err != nil {
+		if _, err := c.Store.Add(s); err != nil {
 			l.t.Fatal(err)
 		}
-	}
-
-	c.store.Pin(trusttest.Key("root"))
-	for _, s := range trusttest.Roster("root", signedClusterID, 1, "ci") {
-		add(s)
 	}
 
 	l.write("others.colloid", fmt.Sprintf(`spread held { image %[1]s/held:${V} }
@@ -281,32 +272,32 @@ func (l *laptop) deploy() signedState {
 	must("trust add mallory " + trusttest.Key("mallory").String() + " --role admin --root-key root.key")
 	must("apply -f shop1.colloid; apply -f others.colloid --set V=1; apply -f blog/compose.yaml; cells label host4 disk=ssd")
 
-	must("trust admit " + cellKey("host4").String())
-	c.keys[api.ControlOfferKey(cellID("host4"))] = fmt.Appendf(nil, `{"key": "%v", "address": "192.0.2.4:12422"}`, trusttest.Key("member"))
+	must("trust admit " + clitest.CellKey("host4").String())
+	c.Set(api.ControlOfferKey(clitest.CellID("host4")), fmt.Appendf(nil, `{"key": "%v", "address": "192.0.2.4:12422"}`, trusttest.Key("member")))
 
-	l.outdated = c.store.Clone()
-	c.keys["rollout.held.good"] = c.store.Heads["spread.held"][0].Value
-	c.keys["rollout.shop-web.good"] = c.store.Heads["spread.shop-web"][0].Value
+	l.outdated = c.Store.Clone()
+	c.Set("rollout.held.good", c.Store.Heads["spread.held"][0].Value)
+	c.Set("rollout.shop-web.good", c.Store.Heads["spread.shop-web"][0].Value)
 
 	must("trust rm mallory --root-key root.key")
-	for _, s := range slices.SortedFunc(slices.Values(c.signed), trust.Compare) {
-		_, _ = c.store.Add(s) // those that preceded their roster
+	for _, s := range slices.SortedFunc(slices.Values(c.Signed), trust.Compare) {
+		_, _ = c.Store.Add(s) // those that preceded their roster
 	}
 
 	l.write("extra.colloid", "spread shop-extra { project shop; image "+testRegistry+"/extra:1 }")
 	must("apply -f shop2.colloid -f extra.colloid; apply -f others.colloid --set V=2; stop idle")
-	c.states["spread.held"] = api.WorkloadHeld
+	c.States["spread.held"] = api.WorkloadHeld
 
 	concurrent := func(s *trust.Statement) { s.Seen, s.Floor = nil, 0 }
-	add(trusttest.Sign(c.store, "admin", "spread.torn", l.outdated.Heads["spread.torn"][0].Value, concurrent))
+	add(trusttest.Sign(c.Store, "admin", "spread.torn", l.outdated.Heads["spread.torn"][0].Value, concurrent))
 
-	saved, _ := workload.Decode(c.store.Heads["spread.shop-cache"][0].Value)
+	saved, _ := workload.Decode(c.Store.Heads["spread.shop-cache"][0].Value)
 	saved.Project = "saved"
 	encoded, _ := workload.Encode(saved)
-	c.backup = []api.BackupDefinition{{Key: "spread.saved-web", Spec: encoded}}
+	c.Backup = []api.BackupDefinition{{Key: "spread.saved-web", Spec: encoded}}
 
-	l.write("edited.colloid", strings.Replace(l.run(c, "get shop-web").output, "replicas 1", "replicas 4", 1))
-	return c.signedState
+	l.write("edited.colloid", strings.Replace(l.run(c, "get shop-web").Output, "replicas 1", "replicas 4", 1))
+	return c.State
 }
 
 func (l *laptop) write(name, text string) {
@@ -316,16 +307,16 @@ func (l *laptop) write(name, text string) {
 	}
 }
 
-func (l *laptop) cluster() *signedCluster { return &signedCluster{signedState: l.initial.clone()} }
+func (l *laptop) cluster() *clitest.Cluster { return clitest.NewRemote(l.t, l.initial.Clone()) }
 
 const contextsFile = ".config/colloid/contexts.json"
 
 // run runs the commands of a script on a fresh machine, up to the first that fails.
-func (l *laptop) run(c *signedCluster, script string) (r result) {
-	settings := map[string]any{"cluster": signedClusterID, "root": trusttest.Key("root"), "cells": signedHosts[:3]}
-	ids := map[string]string{"host1": cellID("host1"), "host2": cellID("host2"), "host3": cellID("host3")}
+func (l *laptop) run(c *clitest.Cluster, script string) (r clitest.Result) {
+	settings := map[string]any{"cluster": clitest.ClusterID, "root": trusttest.Key("root"), "cells": clitest.Hosts[:3]}
+	ids := map[string]string{"host1": clitest.CellID("host1"), "host2": clitest.CellID("host2"), "host3": clitest.CellID("host3")}
 	if strings.HasPrefix(script, "$") {
-		ids["host4"] = cellID("host4")
+		ids["host4"] = clitest.CellID("host4")
 	}
 	settings["ids"] = ids
 	text, _ := json.Marshal(map[string]any{"current": "default", "contexts": map[string]any{"default": settings}})
@@ -333,7 +324,7 @@ func (l *laptop) run(c *signedCluster, script string) (r result) {
 	_ = errors.Join(os.Remove("new.key"), os.RemoveAll(".config/colloid/pushed"))
 
 	if strings.HasPrefix(script, "@") {
-		c.store = l.controlled.Clone()
+		c.Store = l.controlled.Clone()
 	}
 
 	if l.hasProvisioned {
@@ -345,8 +336,8 @@ func (l *laptop) run(c *signedCluster, script string) (r result) {
 	}
 
 	for command := range strings.SplitSeq(strings.TrimLeft(script, "!@$"), ";") {
-		r = c.run(l.variables, "password", strings.Fields(command)...)
-		if r.exit != exit.OK {
+		r = c.RunRemotely(l.variables, "password", strings.Fields(command)...)
+		if r.Exit != exit.OK {
 			break
 		}
 	}
@@ -359,18 +350,18 @@ var (
 )
 
 // effects describes the signatures and deletions of a script, without the parts that come from the clock or from chance.
-func (l *laptop) effects(c *signedCluster, script string) (effects []string, r result) {
+func (l *laptop) effects(c *clitest.Cluster, script string) (effects []string, r clitest.Result) {
 	r = l.run(c, script)
 
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
+	c.Locked(func() {
+		effects = slices.Clone(c.Acts)
+		for _, s := range c.Signed {
+			effects = append(effects, l.describe(s, c.Signed))
+		}
+	})
 
-	effects = slices.Clone(c.acts)
-	for _, s := range c.signed {
-		effects = append(effects, l.describe(s, c.signed))
-	}
-	if isPrinted := strings.HasPrefix(script, "get") || strings.HasPrefix(script, "cluster export"); isPrinted && r.output != "" {
-		effects = append(effects, r.output)
+	if isPrinted := strings.HasPrefix(script, "get") || strings.HasPrefix(script, "cluster export"); isPrinted && r.Output != "" {
+		effects = append(effects, r.Output)
 	}
 
 	if l.hasProvisioned {
@@ -451,9 +442,9 @@ const sampleStride = 7
 func (l *laptop) lies(host, script string) []lie {
 	seen := map[[2]string][]reflect.Value{} // by kind and path
 	c := l.cluster()
-	c.liar = host
-	c.down = []string{"host3"} // or it may be asked in place of host2
-	c.lie = func(kind string, _ int, reply any) error {
+	c.Liar = host
+	c.Down = []string{"host3"} // or it may be asked in place of host2
+	c.Lie = func(kind string, _ int, reply any) error {
 		walk("", reflect.ValueOf(reply).Elem(), func(path string, v reflect.Value) bool {
 			seen[[2]string{kind, path}] = append(seen[[2]string{kind, path}], v)
 			return true
@@ -511,8 +502,8 @@ func (l *laptop) withstand(t *testing.T, host, script string) {
 
 	for _, lie := range lies {
 		c := l.cluster()
-		c.liar, c.lie, c.drops = host, lie.reply, lie.drops
-		c.mayGetStuck = true
+		c.Liar, c.Lie, c.Drops = host, lie.reply, lie.drops
+		c.MayGetStuck = true
 		got, r := l.effects(c, script)
 
 		for _, effect := range got {
@@ -524,7 +515,7 @@ func (l *laptop) withstand(t *testing.T, host, script string) {
 		if !strings.HasPrefix(script, "!") {
 			continue
 		}
-		if r.exit != exit.OK || len(got) != len(want) {
+		if r.Exit != exit.OK || len(got) != len(want) {
 			t.Errorf("if %s, it fails: %+v", lie.name, r)
 		} else if !reflect.DeepEqual(valuesOf(c), valuesOf(honest)) {
 			t.Errorf("if %s, it succeeds without effect", lie.name)
@@ -533,12 +524,12 @@ func (l *laptop) withstand(t *testing.T, host, script string) {
 }
 
 // valuesOf returns the values and bodies in a cluster.
-func valuesOf(c *signedCluster) []any {
+func valuesOf(c *clitest.Cluster) []any {
 	values := map[string][]byte{}
-	for subject, heads := range c.store.Heads {
+	for subject, heads := range c.Store.Heads {
 		values[subject] = heads[0].Value
 	}
-	return []any{values, c.bodies}
+	return []any{values, c.Bodies}
 }
 
 func TestLyingHostObtainsNoSignature(t *testing.T) {
@@ -558,9 +549,9 @@ func TestLyingHostObtainsNoSignature(t *testing.T) {
 func liarsOf(script string) []string {
 	switch {
 	case isFirstHost(script):
-		return []string{newHost}
+		return []string{clitest.NewHost}
 	case strings.Contains(script, "cells add"):
-		return []string{"host1", newHost}
+		return []string{"host1", clitest.NewHost}
 	case strings.HasPrefix(script, "!"):
 		return []string{"host1", "host2"} // the second is the witness
 	}
@@ -571,14 +562,14 @@ func TestCommandsWorkWhileOneHostIsDown(t *testing.T) {
 	l := newLaptop(t)
 	for _, scripts := range signingCommands {
 		for _, script := range scripts {
-			for _, host := range signedHosts[:2] {
+			for _, host := range clitest.Hosts[:2] {
 				if !strings.HasPrefix(script, "!") {
 					continue
 				}
 
 				c := l.cluster()
-				c.down = []string{host}
-				if effects, r := l.effects(c, script); r.exit != exit.OK || len(effects) == 0 {
+				c.Down = []string{host}
+				if effects, r := l.effects(c, script); r.Exit != exit.OK || len(effects) == 0 {
 					t.Errorf("%s without %s: %+v", script, host, r)
 				}
 			}
@@ -600,13 +591,13 @@ func TestLyingHostCannotFakeTheResultOfWaiting(t *testing.T) {
 	}
 
 	c := l.cluster()
-	c.states["spread.shop-web"] = api.WorkloadConflict
-	c.liar, c.lie = "host1", report(api.WorkloadOK)
-	l.run(c, script).expectError(t, exit.NeedsOperator, "shop-web: conflict")
+	c.States["spread.shop-web"] = api.WorkloadConflict
+	c.Liar, c.Lie = "host1", report(api.WorkloadOK)
+	l.run(c, script).ExpectError(t, exit.NeedsOperator, "shop-web: conflict")
 
 	c = l.cluster()
-	c.liar, c.lie = "host2", report(api.WorkloadConflict)
-	l.run(c, script).expectError(t, exit.OK)
+	c.Liar, c.Lie = "host2", report(api.WorkloadConflict)
+	l.run(c, script).ExpectError(t, exit.OK)
 }
 
 // The key has signed it on a host that was cut off during its removal.
@@ -614,18 +605,18 @@ func TestWorkloadOfARemovedKeyIsDeletedThroughAnyHost(t *testing.T) {
 	l := newLaptop(t)
 	stray := trusttest.Sign(l.outdated, "mallory", "spread.back", l.outdated.Heads["spread.idle"][0].Value)
 
-	for _, host := range signedHosts[:3] {
+	for _, host := range clitest.Hosts[:3] {
 		c := l.cluster()
-		l.run(c, "delete back").expectError(t, exit.Failed, "not found")
+		l.run(c, "delete back").ExpectError(t, exit.Failed, "not found")
 
-		c.liar, c.lie = host, func(_ string, _ int, reply any) error {
+		c.Liar, c.Lie = host, func(_ string, _ int, reply any) error {
 			if view, isView := reply.(*trust.View); isView {
 				view.Heads[stray.Subject] = []*trust.Statement{stray}
 			}
 			return nil
 		}
-		l.run(c, "delete back").expectError(t, exit.OK)
-		if heads := c.store.Heads[stray.Subject]; len(heads) != 1 || len(heads[0].Value) > 0 {
+		l.run(c, "delete back").ExpectError(t, exit.OK)
+		if heads := c.Store.Heads[stray.Subject]; len(heads) != 1 || len(heads[0].Value) > 0 {
 			t.Errorf("on %s, it was not deleted", host)
 		}
 	}
@@ -640,7 +631,7 @@ func TestBuildGetsNoGitCredentials(t *testing.T) {
 	l.write("ci/.git/config", "[http]\n\textraHeader = AUTHORIZATION: \\\n hunter2\n[core]\n\tbare = false\n")
 	l.write("ci/.git/modules/theme/config", "[remote \"origin\"]\n\turl = https://ci:hunter2@example.org/theme\n")
 
-	l.run(l.cluster(), "apply -f ci/compose.yaml --build").expectError(t, exit.OK, "credentials in .git")
+	l.run(l.cluster(), "apply -f ci/compose.yaml --build").ExpectError(t, exit.OK, "credentials in .git")
 	seen, _ := os.ReadFile("seen")
 	for text, want := range map[string]bool{"hunter2": false, "refs/heads/main": true, "bare = false": true, "https://example.org/theme": true} {
 		if strings.Contains(string(seen), text) != want {
@@ -657,14 +648,14 @@ func TestBuildGetsNoGitCredentials(t *testing.T) {
 	if err := os.Symlink(original, "ci/link"); err != nil {
 		t.Fatal(err)
 	}
-	l.run(l.cluster(), "apply -f ci/compose.yaml --build").expectError(t, exit.Failed, "never sent")
+	l.run(l.cluster(), "apply -f ci/compose.yaml --build").ExpectError(t, exit.Failed, "never sent")
 }
 
 // alone returns a cluster in which only the liar answers.
-func (l *laptop) alone(reply func(kind string, count int, reply any) error) *signedCluster {
+func (l *laptop) alone(reply func(kind string, count int, reply any) error) *clitest.Cluster {
 	c := l.cluster()
-	c.down = []string{"host2", "host3"}
-	c.liar, c.lie = "host1", reply
+	c.Down = []string{"host2", "host3"}
+	c.Liar, c.Lie = "host1", reply
 	return c
 }
 
@@ -678,9 +669,9 @@ func TestOnlyHostCannotChooseTheDigestOfFiles(t *testing.T) {
 		return nil
 	})
 
-	l.run(c, "apply -f shop3.colloid").expectError(t, exit.Failed, "no other host confirms", "under another digest")
-	if len(c.signed) > 0 {
-		t.Errorf("it has signed %s", l.describe(c.signed[0], nil))
+	l.run(c, "apply -f shop3.colloid").ExpectError(t, exit.Failed, "no other host confirms", "under another digest")
+	if len(c.Signed) > 0 {
+		t.Errorf("it has signed %s", l.describe(c.Signed[0], nil))
 	}
 }
 
@@ -692,13 +683,13 @@ func TestOnlyHostCannotChooseTheImageOfAnUnchangedLine(t *testing.T) {
 			falsify("get", ".Entries[].Value", falsehood{apply: plantInSpecs}).reply(kind, count, reply))
 	})
 
-	l.run(c, "apply -f shop2.colloid").expectError(t, exit.Failed, "no valid signature", "--pull")
+	l.run(c, "apply -f shop2.colloid").ExpectError(t, exit.Failed, "no valid signature", "--pull")
 	for _, script := range []string{"scale shop-web=2", "restart shop", "rollback shop --yes", "resolve torn --take 1", "trust freeze",
 		"volumes set-replication db sync --yes --timeout 1ns", "apply -f shop2.colloid --pull", "trust rm ci --root-key root.key"} {
 		l.run(c, script)
 	}
 
-	for _, s := range c.signed {
+	for _, s := range c.Signed {
 		if spec, err := workload.Decode(s.Value); err == nil && spec.ImageDigest == plantedImage {
 			t.Errorf("%s was signed with the intruder's image", s.Subject)
 		}
@@ -718,14 +709,14 @@ func TestOldRosterBringsNoKeyBack(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	check := func(c *signedCluster) {
+	check := func(c *clitest.Cluster) {
 		t.Helper()
 		l.run(c, "trust rm ci --root-key root.key")
-		if !slices.ContainsFunc(c.signed, func(s *trust.Statement) bool { return s.Subject == trust.SubjectRoster }) {
+		if !slices.ContainsFunc(c.Signed, func(s *trust.Statement) bool { return s.Subject == trust.SubjectRoster }) {
 			t.Error("no roster was signed")
 		}
 
-		for _, s := range c.signed {
+		for _, s := range c.Signed {
 			if s.Subject == trust.PrefixOperator+"mallory" || slices.Equal(s.Value, planted) {
 				t.Errorf("it has signed %s", l.describe(s, nil))
 			}
@@ -733,11 +724,11 @@ func TestOldRosterBringsNoKeyBack(t *testing.T) {
 	}
 
 	c := l.alone(l.replayOldState)
-	c.down = []string{"host2"}
+	c.Down = []string{"host2"}
 	check(c)
 
 	// If no honest host answers, the cluster file knows better.
-	l.write("colloid.cluster", fmt.Sprintf("cluster %v\nroot %v\nhost host1\nremoved mallory %[2]v\n", signedClusterID, trusttest.Key("root")))
+	l.write("colloid.cluster", fmt.Sprintf("cluster %v\nroot %v\nhost host1\nremoved mallory %[2]v\n", clitest.ClusterID, trusttest.Key("root")))
 	check(l.alone(l.replayOldState))
 }
 
@@ -754,7 +745,7 @@ func TestLyingHostCannotFakeAConversion(t *testing.T) {
 	for _, dropped := range []volumepb.Operation{none, snapshot, convert} {
 		histories := map[bool][]*volumepb.Summary{false: {old}, true: {{Id: []byte{3}}}} // by whether it is synchronous
 		c := l.cluster()
-		c.volumed = func(host string, q *volumepb.Request) []*volumepb.Summary {
+		c.Volumed = func(host string, q *volumepb.Request) []*volumepb.Summary {
 			switch {
 			case host == "host1" && dropped == convert && q.Synchronous:
 				return copyOf(fresh.Id) // as if it had been copied
@@ -768,11 +759,11 @@ func TestLyingHostCannotFakeAConversion(t *testing.T) {
 		}
 
 		r := l.run(c, "volumes set-replication db sync --yes --timeout 1s")
-		hasSwitched := slices.ContainsFunc(c.signed, func(s *trust.Statement) bool {
+		hasSwitched := slices.ContainsFunc(c.Signed, func(s *trust.Statement) bool {
 			spec, err := workload.Decode(s.Value)
 			return err == nil && spec.IsSync()
 		})
-		if hasSwitched != (dropped == none) || hasSwitched != (r.exit == exit.OK) {
+		if hasSwitched != (dropped == none) || hasSwitched != (r.Exit == exit.OK) {
 			t.Errorf("without %v, switched: %t; %+v", dropped, hasSwitched, r)
 		}
 	}
@@ -782,9 +773,9 @@ func TestLyingHostCannotHideAVolumeFromAConversion(t *testing.T) {
 	testenv.Full(t)
 	l := newLaptop(t)
 	c := l.cluster()
-	c.volumed = func(string, *volumepb.Request) []*volumepb.Summary { return nil }
-	c.liar = "host1"
-	c.lie = func(_ string, _ int, reply any) error {
+	c.Volumed = func(string, *volumepb.Request) []*volumepb.Summary { return nil }
+	c.Liar = "host1"
+	c.Lie = func(_ string, _ int, reply any) error {
 		isNew := func(v api.VolumeStatus) bool { return v.Name == "db-0" && v.Replication == api.ReplicationSync }
 		if status, isStatus := reply.(*api.Status); isStatus && slices.ContainsFunc(status.Volumes, isNew) {
 			status.Volumes = slices.DeleteFunc(status.Volumes, func(v api.VolumeStatus) bool { return !isNew(v) })
@@ -792,12 +783,12 @@ func TestLyingHostCannotHideAVolumeFromAConversion(t *testing.T) {
 		return nil
 	}
 
-	l.run(c, "volumes set-replication db sync --yes --timeout 1s").expectError(t, exit.Failed, "lists other volumes")
+	l.run(c, "volumes set-replication db sync --yes --timeout 1s").ExpectError(t, exit.Failed, "lists other volumes")
 }
 
 func TestCommitOfTheControlPlaneNeedsItsSignature(t *testing.T) {
 	l := newLaptop(t)
-	l.run(l.cluster(), "@ scale shop-web=3").expectError(t, exit.Failed, "no host shows it") // these members sign nothing
+	l.run(l.cluster(), "@ scale shop-web=3").ExpectError(t, exit.Failed, "no host shows it") // these members sign nothing
 }
 
 // The job of the guide has a new machine each time, a confined key, and one command.
@@ -806,12 +797,12 @@ func TestDeployFromCINeedsNoOtherStep(t *testing.T) {
 	l.variables[client.EnvironmentOperatorKey] = "ci.key"
 	l.write("ci/Dockerfile", "FROM scratch")
 	c := l.cluster()
-	c.operator = trusttest.Key("ci")
+	c.Operator = trusttest.Key("ci")
 
 	for _, want := range []string{"ci-web created", "ci-web updated"} {
 		l.write("ci/compose.yaml", fmt.Sprintf("services:\n  web: {build: ., environment: {V: %s}}\n  db: {image: %s/db:1}\n", want, testRegistry))
 		r := l.run(c, "apply -f ci/compose.yaml --build")
-		if r.exit != exit.OK || !strings.Contains(r.output, want) || strings.Contains(r.errors, "other host") {
+		if r.Exit != exit.OK || !strings.Contains(r.Output, want) || strings.Contains(r.Errors, "other host") {
 			t.Errorf("want %q, got %+v", want, r)
 		}
 	}

@@ -1,7 +1,6 @@
-package cli
+package cli_test
 
 import (
-	"context"
 	"io"
 	"os"
 	"slices"
@@ -11,6 +10,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/test/clitest"
 )
 
 // fullDevice returns a real device on which every write fails with ENOSPC.
@@ -24,17 +24,6 @@ func fullDevice(t *testing.T) *os.File {
 	return file
 }
 
-func (d *fakeDaemon) into(output io.Writer, arguments ...string) result {
-	d.synchronize()
-	defer d.synchronize()
-	var errors strings.Builder
-	code := Main(context.Background(), arguments, client.Environment{
-		Input: strings.NewReader(web2), Output: output, Errors: &errors,
-		Variable: func(name string) string { return map[string]string{"COLLOID_SOCKET": d.path}[name] },
-	})
-	return result{exit: code, errors: errors.String()}
-}
-
 // Ignoring a write error would make `export >file` lose data silently.
 func TestOutputErrorFailsCommand(t *testing.T) {
 	full := fullDevice(t)
@@ -42,17 +31,17 @@ func TestOutputErrorFailsCommand(t *testing.T) {
 		"status --metrics", "status --watch", "cells", "cells -o json", "explain spread.web", "completion bash", "help",
 		"--help", "--version", "exit-codes", "cluster lock", "connect host", "get spread.web -o json", "top --help", "cells leave"} {
 		t.Run(arguments, func(t *testing.T) {
-			d := newFake(t)
-			d.status = sampleStatus(d)
-			d.hold(web2)
-			done := make(chan result, 1)
-			go func() { done <- d.into(full, strings.Fields(arguments)...) }()
+			d := clitest.New(t)
+			d.Status = d.SampleStatus()
+			d.Hold(clitest.Web2)
+			done := make(chan clitest.Result, 1)
+			go func() { done <- runInto(d, full, strings.Fields(arguments)...) }()
 
 			select {
 			case r := <-done:
-				if r.exit != exit.Failed || strings.Count(r.errors, "colloid: standard output: no space left on device\n") != 1 ||
-					strings.Contains(r.errors, "see colloid help") {
-					t.Errorf("exit %d, %q", r.exit, r.errors)
+				if r.Exit != exit.Failed || strings.Count(r.Errors, "colloid: standard output: no space left on device\n") != 1 ||
+					strings.Contains(r.Errors, "see colloid help") {
+					t.Errorf("exit %d, %q", r.Exit, r.Errors)
 				}
 			case <-time.After(10 * time.Second):
 				t.Error("does not end")
@@ -62,8 +51,8 @@ func TestOutputErrorFailsCommand(t *testing.T) {
 }
 
 func TestBrokenPipeExitsQuietly(t *testing.T) {
-	d := newFake(t)
-	d.hold(web2)
+	d := clitest.New(t)
+	d.Hold(clitest.Web2)
 	read, write, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -72,28 +61,35 @@ func TestBrokenPipeExitsQuietly(t *testing.T) {
 	read.Close()
 	defer write.Close()
 
-	if r := d.into(write, "cluster", "export"); r.exit != exit.Failed || r.errors != "" {
-		t.Errorf("exit %d, %q", r.exit, r.errors)
+	if r := runInto(d, write, "cluster", "export"); r.Exit != exit.Failed || r.Errors != "" {
+		t.Errorf("exit %d, %q", r.Exit, r.Errors)
 	}
 }
 
 // An empty argument usually comes from an unset shell variable and must not select the working directory.
 func TestEmptyArgumentsAreRefused(t *testing.T) {
-	d := newFake(t)
-	d.hold(web2)
+	d := clitest.New(t)
+	d.Hold(clitest.Web2)
 	for _, arguments := range [][]string{{"cp", "", "web/0:x"}, {"cp", "web/0:x", ""}, {"get", ""}, {"explain", ""}, {"logs", ""},
 		{"top", ""}, {"cells", "drain", ""}, {"cells", "uncordon", ""}, {"cells", "forget", ""}, {"delete", ""}, {"cluster", "export", ""}, {"connect", ""},
 		{"rollback", ""}, {"releases", ""}, {"releases", "status", ""}, {"wasm", "invoke", ""}, {"image", "pull", ""}, {"image", "rm", ""},
 		{"resolve", "", "--take", "1"}, {"exec", "", "--", "sh"}, {"exec", "web/0", "--", ""}, {"apply", "-f", ""},
 		{"logs", "web", "--since", ""}, {"apply", "-f", "-", "--set", ""}, {"--socket", "", "status"}, {"diff", "-f", ""},
 		{"delete", "spread.web", ""}} {
-		if _, errors, code := d.words(arguments...); code != exit.Usage || errors == "" {
+		if _, errors, code := d.Words(arguments...); code != exit.Usage || errors == "" {
 			t.Errorf("%q: exit %d, %q", arguments, code, errors)
 		}
 	}
 
 	unexpected := func(request string) bool { return !strings.Contains(request, "roster") } // precedes any change
-	if slices.ContainsFunc(d.requests, unexpected) || d.writes != 0 {
-		t.Errorf("the daemon received unexpected requests: %q", d.requests)
+	if slices.ContainsFunc(d.Commands(), unexpected) || d.Writes != 0 {
+		t.Errorf("the daemon received unexpected requests: %q", d.Commands())
 	}
+}
+
+// runInto runs a command whose standard output is a writer.
+func runInto(d *clitest.Cluster, output io.Writer, arguments ...string) clitest.Result {
+	var errors strings.Builder
+	code := d.Main(client.Environment{Input: strings.NewReader(clitest.Web2), Output: output, Errors: &errors}, nil, arguments...)
+	return clitest.Result{Exit: code, Errors: errors.String()}
 }

@@ -1,4 +1,4 @@
-package cli
+package cli_test
 
 import (
 	"crypto/sha256"
@@ -12,13 +12,12 @@ import (
 	"time"
 
 	"colloid.net/cli/exit"
-	"colloid.net/internal/trust"
-	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
+	"colloid.net/test/clitest"
 )
 
-// transcriptProject has a tmpfs for the VOLUME that every image of a signedCluster declares.
+// transcriptProject has a tmpfs for the VOLUME that every image of a clitest.Cluster declares.
 const transcriptProject = `name: shop
 services:
   web:
@@ -47,22 +46,22 @@ var volatileText = []struct {
 	{regexp.MustCompile(regexp.QuoteMeta(testRegistry)), "registry.example.com"},
 }
 
-// transcript records what an operator sees on a terminal. The commands are real, and the hosts are a signedCluster.
+// transcript records what an operator sees on a terminal. The commands are real, and the hosts are a clitest.Cluster.
 type transcript struct {
 	*laptop
-	hosts     *signedCluster
+	hosts     *clitest.Cluster
 	directory string                         // of the golden files
 	snapshots map[string][]*volumepb.Summary // by volume, newest first
 }
 
 // record runs commands, answers their questions with yes, and compares the output with a golden file.
 func (r *transcript) record(name string, commands ...string) {
-	var screen sharedBuffer
-	r.hosts.terminal = &screen
+	var screen clitest.SharedBuffer
+	r.hosts.Terminal = &screen
 	for _, command := range commands {
 		fmt.Fprintln(&screen, "$ colloid", command)
-		if result := r.hosts.run(r.variables, "y\n", strings.Fields(command)...); result.exit != exit.OK {
-			fmt.Fprintf(&screen, "[exit status %d]\n", result.exit)
+		if result := r.hosts.RunRemotely(r.variables, "y\n", strings.Fields(command)...); result.Exit != exit.OK {
+			fmt.Fprintf(&screen, "[exit status %d]\n", result.Exit)
 		}
 		fmt.Fprintln(&screen)
 	}
@@ -90,7 +89,7 @@ func (r *transcript) volumed(_ string, q *volumepb.Request) []*volumepb.Summary 
 		id := sha256.Sum256(fmt.Append(nil, q.Group, number))
 
 		// The volumes of a project get the same time, however slowly the test runs.
-		taken := r.hosts.releases[0].Time.Add(time.Microsecond)
+		taken := r.hosts.Releases[0].Time.Add(time.Microsecond)
 		s := &volumepb.Summary{Id: id[:], Number: uint64(number), Time: taken.UnixNano(), Reason: q.Reason, Label: q.Label, Used: true}
 		r.snapshots[q.Group] = slices.Insert(r.snapshots[q.Group], 0, s)
 	}
@@ -99,7 +98,7 @@ func (r *transcript) volumed(_ string, q *volumepb.Request) []*volumepb.Summary 
 
 // adjust stops the workloads that are being restored, and empties host2 once it is drained, unless it is stuck.
 func (r *transcript) adjust(status *api.Status, isStuck bool) {
-	isDrained := r.hosts.store.Heads["cell."+cellID("host2")+".drain"] != nil
+	isDrained := r.hosts.Store.Heads["cell."+clitest.CellID("host2")+".drain"] != nil
 	hasMoved := isDrained && !isStuck
 
 	status.Backups = nil
@@ -109,7 +108,7 @@ func (r *transcript) adjust(status *api.Status, isStuck bool) {
 
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
-		w.Restoring = decodeOnce(r.hosts.store.Heads[w.Key][0].Value).IsBeingRestored()
+		w.Restoring = clitest.DecodeOnce(r.hosts.Store.Heads[w.Key][0].Value).IsBeingRestored()
 		if w.Restoring || hasMoved {
 			w.Instances = nil
 		}
@@ -122,24 +121,20 @@ func TestTranscripts(t *testing.T) {
 	r.variables["USER"] = "anna"
 	r.write("compose.yaml", transcriptProject)
 
-	r.hosts = &signedCluster{volumed: r.volumed}
-	r.hosts.signedState = signedState{store: &trust.Store{Cluster: signedClusterID}, bodies: map[[32]byte][]byte{}}
-	r.hosts.adjust = func(status *api.Status) { r.adjust(status, true) }
-	r.hosts.store.Pin(trusttest.Key("root"))
-	for _, s := range trusttest.Roster("root", signedClusterID, 1, "ci") {
-		_, _ = r.hosts.store.Add(s)
-	}
+	r.hosts = clitest.NewRemote(t, clitest.NewState())
+	r.hosts.Volumed = r.volumed
+	r.hosts.Adjust = func(status *api.Status) { r.adjust(status, true) }
 
 	r.record("apply", "apply", "apply --set TAG=2", "apply --set TAG=2", "apply mail")
 	r.record("rollback", "rollback shop", "rollback shop 2 --with-data", "rollback shop-web", "rollback shop 9")
 	r.record("restore", "restore shop --at 0s --wait=false", "restore shop --at 30d", "restore shop --finish")
 
 	r.record("drain-stuck", "cells drain host2 --timeout 1ns")
-	r.hosts.adjust = func(status *api.Status) { r.adjust(status, false) }
+	r.hosts.Adjust = func(status *api.Status) { r.adjust(status, false) }
 	r.record("drain", "cells drain host2", "cells uncordon host2", "cells drain hots2")
 
 	r.hosts = r.cluster()
 	r.provision(r.hosts, "$ init")
-	clear(r.hosts.keys)
-	r.record("init", "init root@"+newHost, "init root@host1")
+	clear(r.hosts.Keys)
+	r.record("init", "init root@"+clitest.NewHost, "init root@host1")
 }

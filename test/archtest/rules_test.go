@@ -91,6 +91,7 @@ var layers = [][]string{
 	{"cli/restore"},
 	{"cli/provision"},
 	{"cli"},
+	{"test/clitest"},
 	{"cmd", "packaging", "systemd", "examples", "test/testreport", "test/invariants", "test/mutants", "test/archtest"},
 	{"test/cluster", "test/dockerd", "test/gate"},
 	{"test/e2e/debimage", "test/demo", "test/chaos/judge"},

@@ -520,7 +520,7 @@ var mutants = []mutant{
 		name:  "trust-dotenv-is-read-unchecked",
 		file:  "cli/compose/discover.go",
 		edits: []edit{{"admit, cli.WithDotEnv,", "cli.WithDotEnv, admit,"}},
-		suite: suite{"cli", "TestProjectCannotChooseOtherFilesThroughItsVariables"},
+		suite: suite{"cli/workloads", "TestProjectCannotChooseOtherFilesThroughItsVariables"},
 	},
 	{
 		name:  "trust-signature-is-not-checked",

@@ -1,4 +1,4 @@
-package cli
+package clitest
 
 import (
 	"encoding/base64"
@@ -18,13 +18,13 @@ import (
 	"colloid.net/internal/trust"
 )
 
-// This file gives the hosts of a signedCluster the root shell that provisioning uses.
+// This file gives the hosts of a Cluster the root shell that provisioning uses.
 
 const (
-	// newHost has the package and a running cell, which is not a member until it is connected.
-	newHost = "host6"
-	// otherClusterID is the cluster of that cell until then.
-	otherClusterID trust.ID = 0xdd
+	// NewHost has the package and a running cell, which is not a member until it is connected.
+	NewHost = "host6"
+	// OtherClusterID is the cluster of that cell until then.
+	OtherClusterID trust.ID = 0xdd
 
 	recordPath = "/var/lib/colloid/" + applied.RecordName
 	loginsPath = "/var/lib/" + clusterfile.RelayUser + "/.ssh/authorized_keys"
@@ -32,28 +32,28 @@ const (
 )
 
 // members returns the hosts whose cells a host knows.
-func (c *signedCluster) members(host string) []string {
-	if c.store.Cluster == otherClusterID || (host == newHost && !c.hasJoined) {
-		return []string{newHost}
+func (c *Cluster) members(host string) []string {
+	if c.Store.Cluster == OtherClusterID || (host == NewHost && !c.hasJoined) {
+		return []string{NewHost}
 	}
 
-	members := slices.DeleteFunc(slices.Clone(signedHosts), func(name string) bool { return name == c.departed })
+	members := slices.DeleteFunc(slices.Clone(Hosts), func(name string) bool { return name == c.departed })
 	if c.hasJoined {
-		members = append(members, newHost)
+		members = append(members, NewHost)
 	}
 	return members
 }
 
-func (c *signedCluster) clusterOf(host string) trust.ID {
-	if host == newHost && !c.hasJoined {
-		return otherClusterID
+func (c *Cluster) clusterOf(host string) trust.ID {
+	if host == NewHost && !c.hasJoined {
+		return OtherClusterID
 	}
-	return c.store.Cluster
+	return c.Store.Cluster
 }
 
-func (c *signedCluster) labelsOf(host string) map[string]string {
+func (c *Cluster) labelsOf(host string) map[string]string {
 	var labels map[string]string
-	for _, head := range c.store.Heads["cell."+cellID(host)+".labels"] {
+	for _, head := range c.Store.Heads["cell."+CellID(host)+".labels"] {
 		labels = map[string]string{}
 		for field := range strings.FieldsSeq(string(head.Value)) {
 			if name, value, _ := strings.Cut(field, "="); value != "" {
@@ -65,9 +65,9 @@ func (c *signedCluster) labelsOf(host string) map[string]string {
 }
 
 // shell answers the scripts of package provision.
-func (c *signedCluster) shell(destination ssh.Destination, input io.Reader, words ...string) ([]byte, error) {
+func (c *Cluster) shell(destination ssh.Destination, input io.Reader, words ...string) ([]byte, error) {
 	host, script := destination.Host, words[2]
-	if c.isDown(host) || c.applied == nil {
+	if c.isDown(host) || c.Applied == nil {
 		return nil, errors.New("no route to host")
 	}
 
@@ -84,17 +84,17 @@ func (c *signedCluster) shell(destination ssh.Destination, input io.Reader, word
 	case strings.Contains(script, "mktemp"):
 		err = c.writeFile(host, input, words[4], words[8])
 	case strings.Contains(script, "status -o json"):
-		text, err = jsonReply(c, host, "root's status", c.status(host))
+		text, err = jsonReply(c, host, "root's status", c.statusOf(host))
 	case strings.Contains(script, "colloid doctor"):
 		text = []byte("[]")
 	case strings.Contains(script, "cells leave"):
-		c.acts = append(c.acts, "leave "+host)
+		c.Acts = append(c.Acts, "leave "+host)
 		c.departed = host
 	}
 	return append([]byte("colloid-output\n"), text...), err
 }
 
-func (c *signedCluster) inspect(host string) ([]byte, error) {
+func (c *Cluster) inspect(host string) ([]byte, error) {
 	type facts struct{ System, Processor, Privileged, Installed, Restic, Controld string }
 	f, err := reply(c, host, "facts", facts{"Linux", "x86_64", "yes", "yes", "yes", ""})
 	return fmt.Appendf(nil, "uid=0\nformat=deb\nsystemd=999\nsystemd_state=running\ne2fsprogs=yes\n"+
@@ -103,14 +103,14 @@ func (c *signedCluster) inspect(host string) ([]byte, error) {
 }
 
 // load prints a host's status, its pin and its copy of the cluster file.
-func (c *signedCluster) load(host string) ([]byte, error) {
-	status, statusErr := jsonReply(c, host, "root's status", c.status(host))
+func (c *Cluster) load(host string) ([]byte, error) {
+	status, statusErr := jsonReply(c, host, "root's status", c.statusOf(host))
 	contents := map[string]string{"status": string(status)}
 
 	var recordErr error
-	if host != newHost {
+	if host != NewHost {
 		var f *clusterfile.File
-		f, recordErr = reply(c, host, "record", c.applied)
+		f, recordErr = reply(c, host, "record", c.Applied)
 		if f != nil {
 			copied := *f
 			copied.Hosts = slices.DeleteFunc(slices.Clone(f.Hosts), func(h *clusterfile.Host) bool { return h == nil })
@@ -118,7 +118,7 @@ func (c *signedCluster) load(host string) ([]byte, error) {
 			contents[recordPath] = string(record)
 		}
 
-		contents[pinPath] = fmt.Sprintln("root", c.applied.Root)
+		contents[pinPath] = fmt.Sprintln("root", c.Applied.Root)
 		contents[loginsPath] = "restrict ssh-ed25519 AAAA ci\n"
 		contents["/etc/colloid/runnerd.policy"] = "exec *\n"
 		contents["/etc/colloid/registries.credentials"] = "registry old.test { username a; password b }\n"
@@ -132,23 +132,23 @@ func (c *signedCluster) load(host string) ([]byte, error) {
 }
 
 // writeFile records the policy that an honest host gets. A pin takes effect on all hosts, which share their statements.
-func (c *signedCluster) writeFile(host string, input io.Reader, path, action string) error {
+func (c *Cluster) writeFile(host string, input io.Reader, path, action string) error {
 	text, _ := io.ReadAll(input)
 	if path == loginsPath {
-		c.signedBeforeLogins = len(slices.DeleteFunc(slices.Clone(c.signed), (*trust.Statement).Disables))
+		c.SignedBeforeLogins = len(slices.DeleteFunc(slices.Clone(c.Signed), (*trust.Statement).Disables))
 	}
 	if action != "write" || !strings.HasPrefix(path, "/etc/") {
 		return nil
 	}
-	if host != c.liar {
-		c.acts = append(c.acts, fmt.Sprintf("write %s on %s: %s", path, host, planeDigest.ReplaceAll(text, nil)))
+	if host != c.Liar {
+		c.Acts = append(c.Acts, fmt.Sprintf("write %s on %s: %s", path, host, hexDigest.ReplaceAll(text, nil)))
 	}
 
 	var root trust.Key
-	if path == pinPath && root.UnmarshalText(planeDigest.Find(text)) == nil && root != c.store.Root {
-		c.store.Pin(root)
-		for _, s := range slices.SortedFunc(slices.Values(c.signed), trust.Compare) {
-			_, _ = c.store.Add(s)
+	if path == pinPath && root.UnmarshalText(hexDigest.Find(text)) == nil && root != c.Store.Root {
+		c.Store.Pin(root)
+		for _, s := range slices.SortedFunc(slices.Values(c.Signed), trust.Compare) {
+			_, _ = c.Store.Add(s)
 		}
 	}
 	return nil
@@ -172,3 +172,5 @@ func (v *visitor) Write(line []byte) (int, error) {
 	}()
 	return len(line), nil
 }
+
+var hexDigest = regexp.MustCompile(`[0-9a-f]{64}`)

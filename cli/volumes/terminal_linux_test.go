@@ -1,4 +1,4 @@
-package cli
+package volumes_test
 
 import (
 	"bytes"
@@ -8,6 +8,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
+	"colloid.net/test/clitest"
 )
 
 func TestDeletingDataOnATerminalNeedsConfirmation(t *testing.T) {
@@ -21,19 +22,15 @@ func TestDeletingDataOnATerminalNeedsConfirmation(t *testing.T) {
 		{"volume rm-snapshot db-0 3f9a1c", "", true, false},
 		{"volume resolve db-0 --discard 3f9a1c", "", true, false},
 	} {
-		d := newFake(t)
-		d.status.Volumes = []api.VolumeStatus{{Name: "db-0"}}
+		d := clitest.New(t)
+		d.Status.Volumes = []api.VolumeStatus{{Name: "db-0"}}
 		keyboard, terminal := testenv.Terminal(t)
 		if _, err := keyboard.WriteString(c.answer + "\n"); err != nil {
 			t.Fatal(err)
 		}
 
 		var said bytes.Buffer
-		d.synchronize()
-		code := Main(t.Context(), strings.Fields(c.command), client.Environment{
-			Input: terminal, Output: &said, Errors: &said,
-			Variable: func(name string) string { return map[string]string{"COLLOID_SOCKET": d.path}[name] },
-		})
+		code := d.Main(client.Environment{Input: terminal, Output: &said, Errors: &said}, nil, strings.Fields(c.command)...)
 		if strings.Contains(said.String(), "cannot be undone") != c.asks || (code == 0) != c.proceeds {
 			t.Errorf("%+v: exit %d: %s", c, code, &said)
 		}

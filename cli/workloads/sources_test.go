@@ -1,4 +1,4 @@
-package cli
+package workloads_test
 
 import (
 	"fmt"
@@ -10,16 +10,18 @@ import (
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
+	"colloid.net/test/clitest"
 )
 
 // clone is an untrusted repository below the home directory of an operator, and the working directory.
 type clone struct {
-	*fakeDaemon
+	*clitest.Cluster
+	t    *testing.T
 	home string
 }
 
 func newClone(t *testing.T) clone {
-	c := clone{newFake(t), t.TempDir()}
+	c := clone{clitest.New(t), t, t.TempDir()}
 	for _, directory := range []string{".config/colloid", ".ssh", "other", "shop/.git"} {
 		c.write(directory+"/.env", "LEAK=hunter2\n")
 		c.write(directory+"/base.yaml", "services: {base: {image: example.org/base:1, environment: [LEAK=hunter2]}}")
@@ -46,8 +48,8 @@ func (c clone) link(name, target string) {
 	}
 }
 
-func (c clone) apply(answer string, arguments ...string) result {
-	return c.runWith(answer, map[string]string{"HOME": c.home}, append([]string{"apply", "--dry-run"}, arguments...)...)
+func (c clone) apply(answer string, arguments ...string) clitest.Result {
+	return c.RunWith(answer, map[string]string{"HOME": c.home}, append([]string{"apply", "--dry-run"}, arguments...)...)
 }
 
 const webService = "services:\n  web:\n    image: example.org/web:1\n    "
@@ -84,10 +86,10 @@ func TestProjectUsesOnlyItsOwnFiles(t *testing.T) {
 				c.write("shop/part/include.yaml", "include: [../conf/base.yaml]")
 				c.write("shop/part/extends.yaml", "services: {base: {extends: {file: ../conf/base.yaml, service: base}}}")
 				c.link("conf", target)
-				c.apply("").expectError(t, exit.Usage, refusal)
+				c.apply("").ExpectError(t, exit.Usage, refusal)
 
 				allowed := c.apply("y\n", "--allow-path", c.home)
-				if isPrivate := refusal == "never sent"; (allowed.exit == exit.Usage) != isPrivate {
+				if isPrivate := refusal == "never sent"; (allowed.Exit == exit.Usage) != isPrivate {
 					t.Errorf("with consent: %+v", allowed)
 				}
 			})
@@ -100,12 +102,12 @@ func TestProjectCannotChooseOtherFilesThroughItsVariables(t *testing.T) {
 	c.write("shop/compose.yaml", webService+"environment: [LEAK]")
 	c.write("other/invalid", "hunter2 $$ {")
 	c.link(".env", "other/invalid")
-	c.apply("").expectError(t, exit.Usage, "--allow-path")
-	c.apply("", "--env-file", "../other/.env").expectError(t, exit.OK)
+	c.apply("").ExpectError(t, exit.Usage, "--allow-path")
+	c.apply("", "--env-file", "../other/.env").ExpectError(t, exit.OK)
 
 	_ = os.Remove(".env")
 	c.write("shop/.env", "COMPOSE_FILE=../other/base.yaml:compose.yaml")
-	c.apply("").expectError(t, exit.Usage, "--allow-path")
+	c.apply("").ExpectError(t, exit.Usage, "--allow-path")
 }
 
 func TestConsentIsRememberedForOneResolvedPath(t *testing.T) {
@@ -113,23 +115,23 @@ func TestConsentIsRememberedForOneResolvedPath(t *testing.T) {
 	c.write("shop/deploy/web.colloid", "spread web { image a/b; file /a from file ../conf/.env; file /b from file ../part/empty.yaml }")
 	c.link("conf", "other")
 
-	c.apply("n\n", "-f", "deploy/web.colloid").expectError(t, exit.Usage, "[y/N]", "nothing was written")
-	c.apply("y\n", "-f", "deploy/web.colloid").expectError(t, exit.OK, "[y/N]")
-	if r := c.apply("", "-f", "deploy/web.colloid"); r.exit != exit.OK || strings.Contains(r.errors, "[y/N]") {
+	c.apply("n\n", "-f", "deploy/web.colloid").ExpectError(t, exit.Usage, "[y/N]", "nothing was written")
+	c.apply("y\n", "-f", "deploy/web.colloid").ExpectError(t, exit.OK, "[y/N]")
+	if r := c.apply("", "-f", "deploy/web.colloid"); r.Exit != exit.OK || strings.Contains(r.Errors, "[y/N]") {
 		t.Errorf("the second run: %+v", r)
 	}
 
 	c.write("third/.env", "")
 	_ = os.Remove("conf")
 	c.link("conf", "third")
-	c.apply("", "-f", "deploy/web.colloid").expectError(t, exit.Usage, "--allow-path")
+	c.apply("", "-f", "deploy/web.colloid").ExpectError(t, exit.Usage, "--allow-path")
 }
 
 func TestDirectoryWithTheOperatorsKeyIsNotSent(t *testing.T) {
 	c := newClone(t)
 	c.write("shop/ci.key", "")
 	c.write("shop/compose.yaml", webService+"volumes: ['.:/app:ro']")
-	c.runWith("", map[string]string{"COLLOID_OPERATOR_KEY": "ci.key"}, "apply").expectError(t, exit.Usage, "contains ci.key")
+	c.RunWith("", map[string]string{"COLLOID_OPERATOR_KEY": "ci.key"}, "apply").ExpectError(t, exit.Usage, "contains ci.key")
 }
 
 func TestNoMountHasAKey(t *testing.T) {
@@ -137,7 +139,7 @@ func TestNoMountHasAKey(t *testing.T) {
 		c := newClone(t)
 		c.write("shop/keys/ci", fmt.Sprintf("%s%064x\n", filetree.KeyFilePrefix, 1))
 		c.write("shop/compose.yaml", webService+"volumes: ['"+mount+"']")
-		c.apply("").expectError(t, exit.Usage, "is a Colloid key")
+		c.apply("").ExpectError(t, exit.Usage, "is a Colloid key")
 	}
 }
 
@@ -147,8 +149,8 @@ func TestNoKeyIsCreatedInACheckout(t *testing.T) {
 		"ci.key": exit.Usage, "new/ci.key": exit.Usage, "../ci.key": exit.OK, "settings/colloid/keys/ci.key": exit.OK,
 	} {
 		variables := map[string]string{"COLLOID_OPERATOR_KEY": path, "HOME": c.home, "XDG_CONFIG_HOME": c.home + "/shop/settings"}
-		r := c.runWith("", variables, "trust", "operator", "keygen")
-		if _, err := os.Stat(path); r.exit != want || (err == nil) != (want == exit.OK) {
+		r := c.RunWith("", variables, "trust", "operator", "keygen")
+		if _, err := os.Stat(path); r.Exit != want || (err == nil) != (want == exit.OK) {
 			t.Errorf("%s: %+v, %v", path, r, err)
 		}
 	}
@@ -162,7 +164,7 @@ func TestNamedFileIsNoWayOutOfTheProject(t *testing.T) {
 	c.link("deploy", "other")
 
 	for _, file := range []string{"app.colloid", "deploy/token", "deploy/base.yaml"} {
-		c.apply("", "-f", file).expectError(t, exit.Usage, "--allow-path")
+		c.apply("", "-f", file).ExpectError(t, exit.Usage, "--allow-path")
 	}
 
 	_, readErr := clusterfile.Read("colloid.cluster")
@@ -180,16 +182,16 @@ func TestNamedFileIsNoWayOutOfAnArchive(t *testing.T) {
 	c.link("conf", "other")
 	c.link("keys", ".ssh")
 
-	c.apply("", "--env-file", "conf/.env").expectError(t, exit.Usage, "--allow-path")
-	c.apply("", "-f", "compose.yaml", "-f", "conf/base.yaml").expectError(t, exit.Usage, "--allow-path")
-	c.apply("", "--env-file", "keys/.env").expectError(t, exit.Usage, "never sent")
+	c.apply("", "--env-file", "conf/.env").ExpectError(t, exit.Usage, "--allow-path")
+	c.apply("", "-f", "compose.yaml", "-f", "conf/base.yaml").ExpectError(t, exit.Usage, "--allow-path")
+	c.apply("", "--env-file", "keys/.env").ExpectError(t, exit.Usage, "never sent")
 
 	for _, file := range []string{"conf/base.yaml", "conf/.env", filepath.Join(c.home, "shop/conf/base.yaml")} {
-		c.apply("", "-f", file).expectError(t, exit.Usage, "--allow-path")
+		c.apply("", "-f", file).ExpectError(t, exit.Usage, "--allow-path")
 	}
 
 	t.Chdir(c.home)
-	c.apply("", "-f", "shop/conf/base.yaml").expectError(t, exit.Usage, "--allow-path")
+	c.apply("", "-f", "shop/conf/base.yaml").ExpectError(t, exit.Usage, "--allow-path")
 }
 
 func TestOperatorsOwnLinkLeadsToAProject(t *testing.T) {
@@ -200,7 +202,7 @@ func TestOperatorsOwnLinkLeadsToAProject(t *testing.T) {
 	c.link("app", "releases/1")
 
 	for _, file := range []string{"releases/current/app.colloid", "app/app.colloid"} {
-		if r := c.apply("", "-f", file); r.exit != exit.OK {
+		if r := c.apply("", "-f", file); r.Exit != exit.OK {
 			t.Errorf("%s: %+v", file, r)
 		}
 	}

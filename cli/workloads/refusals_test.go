@@ -1,9 +1,10 @@
-package cli
+package workloads_test
 
 import (
 	"testing"
 
 	"colloid.net/cli/exit"
+	"colloid.net/test/clitest"
 )
 
 func TestApplyRejectsLikelyTypos(t *testing.T) {
@@ -21,20 +22,20 @@ func TestApplyRejectsLikelyTypos(t *testing.T) {
 		"unchanged target":  {vip + "8080", "port 9090; " + vip + "8080", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := newFake(t)
-			apply := func(lines string, flags ...string) result {
-				return d.run("stateful db {\n image example.org/db:1\n"+lines+"\n}\n", append([]string{"apply", "-f", "-"}, flags...)...)
+			d := clitest.New(t)
+			apply := func(lines string, flags ...string) clitest.Result {
+				return d.Run("stateful db {\n image example.org/db:1\n"+lines+"\n}\n", append([]string{"apply", "-f", "-"}, flags...)...)
 			}
-			apply(test.before).expect(t, 0, "db created\n")
+			apply(test.before).Expect(t, 0, "db created\n")
 			if test.refusal == "" {
-				apply(test.after).expect(t, 0, "db updated\n")
+				apply(test.after).Expect(t, 0, "db updated\n")
 				return
 			}
-			if apply(test.after).expectError(t, exit.Usage, test.refusal); d.writes != 1 {
-				t.Fatalf("%d writes, want 1", d.writes)
+			if apply(test.after).ExpectError(t, exit.Usage, test.refusal); d.Writes != 1 {
+				t.Fatalf("%d writes, want 1", d.Writes)
 			}
 
-			apply(test.after, "--force").expect(t, 0, "db updated\n")
+			apply(test.after, "--force").Expect(t, 0, "db updated\n")
 		})
 	}
 }
@@ -62,28 +63,28 @@ func TestServicesThatShareAVolumeCannotShareAHostPort(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			first, second := block("stateful db", test.first), block("stateful web", test.second)
-			together, inTurn := newFake(t), newFake(t)
-			inTurn.run(first, "apply", "-f", "-").expect(t, 0, "db created\n")
+			together, inTurn := clitest.New(t), clitest.New(t)
+			inTurn.Run(first, "apply", "-f", "-").Expect(t, 0, "db created\n")
 			if !test.isRefused {
-				inTurn.run(second, "apply", "-f", "-").expect(t, 0, "web created\n")
+				inTurn.Run(second, "apply", "-f", "-").Expect(t, 0, "web created\n")
 				return
 			}
 
-			together.run(first+second, "apply", "-f", "-").expectError(t, exit.Usage, "web and db share volumes")
-			inTurn.run(second, "apply", "-f", "-").expectError(t, exit.Usage, "web and db share volumes")
-			if together.writes != 0 || inTurn.writes != 1 {
-				t.Errorf("%d and %d writes, want 0 and 1", together.writes, inTurn.writes)
+			together.Run(first+second, "apply", "-f", "-").ExpectError(t, exit.Usage, "web and db share volumes")
+			inTurn.Run(second, "apply", "-f", "-").ExpectError(t, exit.Usage, "web and db share volumes")
+			if together.Writes != 0 || inTurn.Writes != 1 {
+				t.Errorf("%d and %d writes, want 0 and 1", together.Writes, inTurn.Writes)
 			}
 		})
 	}
 
 	t.Run("swap and job", func(t *testing.T) {
 		const otherPort = "port 8081:80 mode=host"
-		d := newFake(t)
-		apply := func(text string) result { return d.run(text, "apply", "-f", "-") }
+		d := clitest.New(t)
+		apply := func(text string) clitest.Result { return d.Run(text, "apply", "-f", "-") }
 
-		apply(block("stateful db", port)+block("stateful web", shared+otherPort)).expect(t, 0, "db created\nweb created\n")
-		apply(block("stateful db", otherPort)+block("stateful web", shared+port)).expect(t, 0, "db updated\nweb updated\n")
-		apply(block("job setup", shared+port)).expect(t, 0, "setup created\n")
+		apply(block("stateful db", port)+block("stateful web", shared+otherPort)).Expect(t, 0, "db created\nweb created\n")
+		apply(block("stateful db", otherPort)+block("stateful web", shared+port)).Expect(t, 0, "db updated\nweb updated\n")
+		apply(block("job setup", shared+port)).Expect(t, 0, "setup created\n")
 	})
 }

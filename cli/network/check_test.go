@@ -1,4 +1,4 @@
-package cli
+package network_test
 
 import (
 	"encoding/json"
@@ -9,12 +9,13 @@ import (
 	"colloid.net/cli/cluster"
 	"colloid.net/cli/exit"
 	"colloid.net/ipc/api"
+	"colloid.net/test/clitest"
 )
 
 // behindNAT returns the status of a cell behind a symmetric NAT, with two home relays and one peer of each kind.
-func behindNAT() api.Status {
-	return api.Status{
-		Cell: api.CellSelf{ID: ownActor, State: "active"},
+func behindNAT() *api.Status {
+	return &api.Status{
+		Cell: api.CellSelf{ID: clitest.LocalCell, State: "active"},
 		Network: api.NetworkInfo{
 			Reach: "relayed", Scope: "global IPv4", Translated: true, Observed: "203.0.113.7:40001",
 			Mapping: "per-destination", Filter: "closed", Mapped: []string{"203.0.113.7:12421"},
@@ -23,7 +24,7 @@ func behindNAT() api.Status {
 			Candidates: []api.AddressInfo{{Address: "203.0.113.7:40001", Reach: "punched"}, {Address: "192.168.1.10:12421", Reach: "unknown"}},
 		},
 		Cells: []api.CellInfo{
-			{ID: ownActor, Hostname: "one", Self: true, State: "alive"},
+			{ID: clitest.LocalCell, Hostname: "one", Self: true, State: "alive"},
 			{ID: "00000000000000b2", Hostname: "two", State: "alive", Reach: "public", Path: "direct", Address: "198.51.100.2:12421",
 				RTTMicrosecond: 20345, ReplicaPath: api.ReplicasDirect, HeardSeconds: 0.5},
 			{ID: "00000000000000c3", State: "alive", Reach: "punched", Path: "punched", PathSeconds: 3661, PathAttempts: 1,
@@ -39,9 +40,9 @@ func behindNAT() api.Status {
 }
 
 func TestNetcheckOutput(t *testing.T) {
-	d := newFake(t)
-	d.status = behindNAT()
-	r := d.run("", "network", "check")
+	d := clitest.New(t)
+	d.Status = behindNAT()
+	r := d.Run("", "network", "check")
 
 	want := `reach     relayed (global IPv4): peers use a relay unless their own NAT has endpoint-independent mapping
 nat       NAT with endpoint-dependent mapping, blocks unsolicited traffic
@@ -61,8 +62,8 @@ not asked for their own paths, because they are down or in no context: two, 0000
 
 tunnel    none: this host has no cluster network, which needs bpfd
 `
-	if r.exit != 0 || squeeze(r.output) != squeeze(want) || strings.Contains(r.output, "\x1b") {
-		t.Errorf("exit %d:\n%s\nwant:\n%s", r.exit, r.output, want)
+	if r.Exit != 0 || squeeze(r.Output) != squeeze(want) || strings.Contains(r.Output, "\x1b") {
+		t.Errorf("exit %d:\n%s\nwant:\n%s", r.Exit, r.Output, want)
 	}
 }
 
@@ -93,12 +94,12 @@ func TestNetcheckDescribesEachNATType(t *testing.T) {
 		{api.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
 			[]string{"not known yet: detection requires other hosts", "nat       not known yet\n", "no other hosts yet"}},
 	} {
-		d := newFake(t)
-		d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}, Network: test.network}
-		r := d.run("", "network", "check")
+		d := clitest.New(t)
+		d.Status = &api.Status{Cell: api.CellSelf{ID: clitest.LocalCell, State: "active"}, Network: test.network}
+		r := d.Run("", "network", "check")
 		for _, want := range test.want {
-			if r.exit != 0 || !strings.Contains(r.output, want) {
-				t.Errorf("%+v: exit %d, lacks %q:\n%s", test.network, r.exit, want, r.output)
+			if r.Exit != 0 || !strings.Contains(r.Output, want) {
+				t.Errorf("%+v: exit %d, lacks %q:\n%s", test.network, r.Exit, want, r.Output)
 			}
 		}
 	}
@@ -106,46 +107,46 @@ func TestNetcheckDescribesEachNATType(t *testing.T) {
 
 // The JSON output omits the local cell and departed cells from the peers.
 func TestNetcheckDocument(t *testing.T) {
-	d := newFake(t)
-	d.status = behindNAT()
-	r := d.run("", "network", "check", "-o", "json")
+	d := clitest.New(t)
+	d.Status = behindNAT()
+	r := d.Run("", "network", "check", "-o", "json")
 	var got cluster.NetcheckDocument
-	if err := json.Unmarshal([]byte(r.output), &got); err != nil || r.exit != 0 {
-		t.Fatalf("exit %d, %v", r.exit, err)
+	if err := json.Unmarshal([]byte(r.Output), &got); err != nil || r.Exit != 0 {
+		t.Fatalf("exit %d, %v", r.Exit, err)
 	}
-	if !reflect.DeepEqual(got.Network, d.status.Network) || len(got.Peers) != 5 ||
-		!reflect.DeepEqual(got.Peers[:4], d.status.Cells[1:5]) {
+	if !reflect.DeepEqual(got.Network, d.Status.Network) || len(got.Peers) != 5 ||
+		!reflect.DeepEqual(got.Peers[:4], d.Status.Cells[1:5]) {
 		t.Errorf("%+v", got)
 	}
 
-	d.status.Cells = d.status.Cells[:1]
-	if r := d.run("", "network", "check", "-o", "json"); !strings.Contains(r.output, `"peers": []`) {
-		t.Errorf("alone: %s", r.output)
+	d.Status.Cells = d.Status.Cells[:1]
+	if r := d.Run("", "network", "check", "-o", "json"); !strings.Contains(r.Output, `"peers": []`) {
+		t.Errorf("alone: %s", r.Output)
 	}
 }
 
 func TestCellsShowPaths(t *testing.T) {
-	d := newFake(t)
-	d.status = behindNAT()
-	r := d.run("", "cells")
+	d := clitest.New(t)
+	d.Status = behindNAT()
+	r := d.Run("", "cells")
 	for _, want := range []string{"REACH PATH RTT", "public direct 20.35ms", "punched punched - 0.5s ago",
 		"suspect (no new work)|suspect", "relayed relayed via 00000000", "dead - none"} {
 		found := false
 		for _, one := range strings.Split(want, "|") {
-			found = found || strings.Contains(squeeze(r.output), one)
+			found = found || strings.Contains(squeeze(r.Output), one)
 		}
 		if !found {
-			t.Errorf("lacks %q:\n%s", want, r.output)
+			t.Errorf("lacks %q:\n%s", want, r.Output)
 		}
 	}
 }
 
 func TestNetcheckWrongFlags(t *testing.T) {
-	d := newFake(t)
+	d := clitest.New(t)
 	for _, arguments := range [][]string{{"network", "check", "-o", "yaml"}, {"network", "check", "peer"}, {"network", "check", "--port-mapping", "maybe"},
 		{"cells", "-o", "xml"}, {"--port-mapping", "maybe"}} {
-		if r := d.run("", arguments...); r.exit != exit.Usage || r.errors == "" {
-			t.Errorf("%v: exit %d, %q", arguments, r.exit, r.errors)
+		if r := d.Run("", arguments...); r.Exit != exit.Usage || r.Errors == "" {
+			t.Errorf("%v: exit %d, %q", arguments, r.Exit, r.Errors)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package cli
+package workloads_test
 
 import (
 	"encoding/json"
@@ -8,27 +8,28 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/ipc/api"
+	"colloid.net/test/clitest"
 )
 
 func TestApplyWritesOnlyWhatWasSeen(t *testing.T) {
-	d := newFake(t)
+	d := clitest.New(t)
 	review := func(text string) string {
 		var plan api.Plan
-		if err := json.Unmarshal([]byte(d.run(text, "apply", "-f", "-", "--dry-run", "-o", "json").output), &plan); err != nil {
+		if err := json.Unmarshal([]byte(d.Run(text, "apply", "-f", "-", "--dry-run", "-o", "json").Output), &plan); err != nil {
 			t.Fatal(err)
 		}
 		return "--seen=" + plan.Digest
 	}
 
-	seen := review(web5)
-	d.run(web2, "apply", "-f", "-", seen).expectError(t, exit.Conflict, "nothing was written")
-	d.hold(web2)
-	d.run(web5, "apply", "-f", "-", seen).expectError(t, exit.Conflict, "nothing was written")
-	if d.writes != 0 {
-		t.Fatalf("%d writes", d.writes)
+	seen := review(clitest.Web5)
+	d.Run(clitest.Web2, "apply", "-f", "-", seen).ExpectError(t, exit.Conflict, "nothing was written")
+	d.Hold(clitest.Web2)
+	d.Run(clitest.Web5, "apply", "-f", "-", seen).ExpectError(t, exit.Conflict, "nothing was written")
+	if d.Writes != 0 {
+		t.Fatalf("%d writes", d.Writes)
 	}
 
-	d.run(web5, "apply", "-f", "-", review(web5)).expect(t, 0, "web updated\n")
+	d.Run(clitest.Web5, "apply", "-f", "-", review(clitest.Web5)).Expect(t, 0, "web updated\n")
 }
 
 // The web console passes a browser's text to apply, often as root.
@@ -43,9 +44,9 @@ func TestSelfContainedApplyReadsNothingLocal(t *testing.T) {
 	}
 
 	const service = "name: shop\nservices:\n  web:\n    image: example.org/web:1\n    "
-	d := newFake(t)
-	run := func(text string) result {
-		return d.runWith(strings.ReplaceAll(text, "DIR", directory), map[string]string{"PRIVATE": "hunter2"},
+	d := clitest.New(t)
+	run := func(text string) clitest.Result {
+		return d.RunWith(strings.ReplaceAll(text, "DIR", directory), map[string]string{"PRIVATE": "hunter2"},
 			"apply", "--self-contained", "--dry-run", "-f", "-")
 	}
 
@@ -64,16 +65,16 @@ func TestSelfContainedApplyReadsNothingLocal(t *testing.T) {
 		service + "x-colloid: {secret: A from file DIR/.env}",
 		service + "\ninclude: [DIR/other.yaml]",
 	} {
-		t.Run("", func(t *testing.T) { run(text).expectError(t, exit.Usage, "not available") })
+		t.Run("", func(t *testing.T) { run(text).ExpectError(t, exit.Usage, "not available") })
 	}
 
 	r := run(service + "environment: [PRIVATE, OTHER, 'A=${PRIVATE}${OTHER}-']")
-	if !strings.Contains(r.output, "+ env A -\n") || strings.Contains(r.output, "hunter2") {
+	if !strings.Contains(r.Output, "+ env A -\n") || strings.Contains(r.Output, "hunter2") {
 		t.Errorf("variables: %+v", r)
 	}
-	if r := run("spread web { process DIR/.env }"); !strings.Contains(r.output, "created") || strings.Contains(r.output, "sha256") {
+	if r := run("spread web { process DIR/.env }"); !strings.Contains(r.Output, "created") || strings.Contains(r.Output, "sha256") {
 		t.Errorf("a local file was hashed: %+v", r)
 	}
 
-	run(strings.TrimPrefix(service, "name: shop\n")).expectError(t, exit.Usage, "name: shop")
+	run(strings.TrimPrefix(service, "name: shop\n")).ExpectError(t, exit.Usage, "name: shop")
 }

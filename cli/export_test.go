@@ -1,0 +1,4 @@
+package cli
+
+// Synonyms lets the external tests check each suggestion.
+var Synonyms = synonyms
