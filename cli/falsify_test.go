@@ -57,20 +57,19 @@ type falsehood struct {
 
 // temptations has the texts that change a command's behavior, by the end of a field's path.
 var temptations = map[string][]string{
-	"Workloads[].State":       {"failed", "stalled", "ended", "conflict"},
-	"Workloads[].Desired":     {"0123456789abcdef"},
-	"Workloads[].Project":     {"shop"},
-	"Cells[].State":           {"dead", "gone", "leaving"},
-	"Cells[].Arch":            {"arm64"},
-	"Volumes[].Replication":   {"sync"},
-	"Volumes[].Workloads[]":   {"spread.old"},
-	"Cell.ID":                 {clitest.CellID("host4")},
-	"Outcome":                 {"failed"},
-	"Cells[].HostDirectories": {"data"},
-	"Dependents":              {clitest.CellID("host2")},
-	"Volumes":                 {"/planted"},
-	"Rotated":                 {"TOKEN"},
-	"Sealed":                  {"file /data mode=0444"},
+	"Workloads[].State":     {"failed", "stalled", "ended", "conflict"},
+	"Workloads[].Desired":   {"0123456789abcdef"},
+	"Workloads[].Project":   {"shop"},
+	"Cells[].State":         {"dead", "gone", "leaving"},
+	"Cells[].Arch":          {"arm64"},
+	"Volumes[].Replication": {"sync"},
+	"Volumes[].Workloads[]": {"spread.old"},
+	"Cell.ID":               {clitest.CellID("host4")},
+	"Outcome":               {"failed"},
+	"Dependents":            {clitest.CellID("host2")},
+	"Volumes":               {"/planted"},
+	"Rotated":               {"TOKEN"},
+	"Sealed":                {"file /data mode=0444"},
 }
 
 // falsehoods returns the ways to falsify a field. seen has the values that it had in honest replies.

@@ -29,7 +29,6 @@ import (
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/volumepb"
 	"colloid.net/test/clitest"
 )
 
@@ -76,13 +75,12 @@ var signingCommands = map[string][]string{
 	"trust freeze":      {"trust freeze", "@ trust freeze"},
 	"trust unfreeze":    {"trust unfreeze"},
 
-	"volumes rm":              {"volumes rm old"},
-	"volumes restore":         {"volumes restore db aa --timeout 1ns"},
-	"volumes import":          {"volumes import db data.tar --timeout 1ns"},
-	"volumes rm-snapshot":     {"volumes rm-snapshot db aa --timeout 1ns"},
-	"volumes resolve":         {"volumes resolve db --discard bb --timeout 1ns"},
-	"volumes set-replication": {"volumes set-replication db sync --yes --timeout 1ns"},
-	"volumes fsck":            {"volumes fsck synced --repair --timeout 1ns"},
+	"volumes rm":          {"volumes rm old"},
+	"volumes restore":     {"volumes restore db aa --timeout 1ns"},
+	"volumes import":      {"volumes import db data.tar --timeout 1ns"},
+	"volumes rm-snapshot": {"volumes rm-snapshot db aa --timeout 1ns"},
+	"volumes resolve":     {"volumes resolve db --discard bb --timeout 1ns"},
+	"volumes fsck":        {"volumes fsck synced --repair --timeout 1ns"},
 
 	"cluster control init":    {"resolve torn --take 1; cluster control init host4 --root-key root.key"},
 	"cluster control add":     {"@ cluster control add host4 --root-key root.key"},
@@ -117,7 +115,7 @@ var otherCommands = strings.Split("backups ls,backups now,cells accept-loss,cell
 	"network ingress renew,network vips,ps,relay,releases status,service,status,top,trust operator keygen,trust operator show,"+
 	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,"+
 	"volumes fill,volumes history,volumes ls,volumes promote,"+
-	"volumes reassign,volumes scrub,volumes snapshot,wasm invoke", ",")
+	"volumes scrub,volumes snapshot,wasm invoke", ",")
 
 func TestEveryCommandIsClassifiedBySigning(t *testing.T) {
 	var commands []string
@@ -382,7 +380,6 @@ func (l *laptop) describe(s *trust.Statement, all []*trust.Statement) string {
 	value := string(s.Value)
 	if spec, err := workload.Decode(s.Value); err == nil {
 		spec.Client = ""
-		spec.ConversionID = 0
 		spec.RestoreID, spec.Restore.Run, spec.Restore.Plan = 0, 0, [32]byte{}
 		value = fmt.Sprintf("%+v", *spec)
 	} else if s.Subject == trust.SubjectRoster {
@@ -685,7 +682,7 @@ func TestOnlyHostCannotChooseTheImageOfAnUnchangedLine(t *testing.T) {
 
 	l.run(c, "apply -f shop2.colloid").ExpectError(t, exit.Failed, "no valid signature", "--pull")
 	for _, script := range []string{"scale shop-web=2", "restart shop", "rollback shop --yes", "resolve torn --take 1", "trust freeze",
-		"volumes set-replication db sync --yes --timeout 1ns", "apply -f shop2.colloid --pull", "trust rm ci --root-key root.key"} {
+		"apply -f shop2.colloid --pull", "trust rm ci --root-key root.key"} {
 		l.run(c, script)
 	}
 
@@ -730,60 +727,6 @@ func TestOldRosterBringsNoKeyBack(t *testing.T) {
 	// If no honest host answers, the cluster file knows better.
 	l.write("colloid.cluster", fmt.Sprintf("cluster %v\nroot %v\nhost host1\nremoved mallory %[2]v\n", clitest.ClusterID, trusttest.Key("root")))
 	check(l.alone(l.replayOldState))
-}
-
-func TestLyingHostCannotFakeAConversion(t *testing.T) {
-	testenv.Full(t)
-	l := newLaptop(t)
-	old := &volumepb.Summary{Id: []byte{1}, Time: 1}
-	fresh := &volumepb.Summary{Id: []byte{2}, Time: 2}
-	copyOf := func(id []byte) []*volumepb.Summary {
-		return []*volumepb.Summary{{Id: []byte{4}, Label: volumepb.ConversionLabel(id)}}
-	}
-
-	const none, snapshot, convert = 0, volumepb.Operation_OPERATION_SNAPSHOT, volumepb.Operation_OPERATION_CONVERT
-	for _, dropped := range []volumepb.Operation{none, snapshot, convert} {
-		histories := map[bool][]*volumepb.Summary{false: {old}, true: {{Id: []byte{3}}}} // by whether it is synchronous
-		c := l.cluster()
-		c.Volumed = func(host string, q *volumepb.Request) []*volumepb.Summary {
-			switch {
-			case host == "host1" && dropped == convert && q.Synchronous:
-				return copyOf(fresh.Id) // as if it had been copied
-			case q.Operation == dropped:
-			case q.Operation == snapshot:
-				histories[false] = []*volumepb.Summary{fresh, old}
-			case q.Operation == convert:
-				histories[true] = copyOf(q.Snapshot)
-			}
-			return histories[q.Synchronous]
-		}
-
-		r := l.run(c, "volumes set-replication db sync --yes --timeout 1s")
-		hasSwitched := slices.ContainsFunc(c.Signed, func(s *trust.Statement) bool {
-			spec, err := workload.Decode(s.Value)
-			return err == nil && spec.IsSync()
-		})
-		if hasSwitched != (dropped == none) || hasSwitched != (r.Exit == exit.OK) {
-			t.Errorf("without %v, switched: %t; %+v", dropped, hasSwitched, r)
-		}
-	}
-}
-
-func TestLyingHostCannotHideAVolumeFromAConversion(t *testing.T) {
-	testenv.Full(t)
-	l := newLaptop(t)
-	c := l.cluster()
-	c.Volumed = func(string, *volumepb.Request) []*volumepb.Summary { return nil }
-	c.Liar = "host1"
-	c.Lie = func(_ string, _ int, reply any) error {
-		isNew := func(v api.VolumeStatus) bool { return v.Name == "db-0" && v.Replication == api.ReplicationSync }
-		if status, isStatus := reply.(*api.Status); isStatus && slices.ContainsFunc(status.Volumes, isNew) {
-			status.Volumes = slices.DeleteFunc(status.Volumes, func(v api.VolumeStatus) bool { return !isNew(v) })
-		}
-		return nil
-	}
-
-	l.run(c, "volumes set-replication db sync --yes --timeout 1s").ExpectError(t, exit.Failed, "lists other volumes")
 }
 
 func TestCommitOfTheControlPlaneNeedsItsSignature(t *testing.T) {

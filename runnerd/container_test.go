@@ -229,14 +229,17 @@ func TestAContainerRestartsFresh(t *testing.T) {
 // Covers: F139.
 func TestVolumesKeepTheirOwners(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited true\nbind media "+t.TempDir()+" read_only")
+	media := t.TempDir()
+	c := newContainers(t, "allow_unlimited true\npath "+media+" project=tv read_only")
 	client := c.connect()
 	script := "stat -c '%n %u %g' /data /data/*; touch /data/$COLLOID_SLOT-$NAME && echo wrote; touch /media/x; sleep 100"
 	for round, name := range []string{"first", "second"} {
 		spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}, User: "app"}, script)
 		spec.Environment = []string{"NAME=" + name}
 		spec.Stateful, spec.ReplicationFactor = true, 1
-		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}, {Name: "media", MountPath: "/media", Backing: workload.BackingHost}}
+		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}}
+		spec.Project = "tv"
+		spec.HostMounts = []workload.HostMount{{Path: media, Target: "/media", Host: "host1", ReadOnly: true}}
 		if round == 0 {
 			spec.Command, spec.Arguments = []string{"sh", "-c", "chown 1000:1000 /data; touch /data/own; sleep 100"}, nil
 			spec.User = "0"

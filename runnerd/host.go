@@ -30,8 +30,7 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 		CpuMillicores: cpu, MemoryMib: memory,
 		DiskMib: diskMiB(s.options.Directory), InstancesMax: uint32(s.policy.Instances),
 		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: forbids,
-		HostDirectories: s.policy.Containers.BindNames(), Shares: s.resources.shares.names,
-		Devices: s.resources.devices.names, Addresses: s.resources.addresses.names,
+		Shares: s.resources.shares.names, Devices: s.resources.devices.names, Addresses: s.resources.addresses.names,
 		ClusterPorts: s.publisher.applied.IsEnabled, Alarms: alarmMessages(s.hostAlarms()),
 	}
 }

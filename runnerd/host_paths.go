@@ -63,19 +63,6 @@ func (s *Supervisor) findHostPaths(ctx context.Context, job *backend.Job) (mount
 	ctx, cancel := context.WithTimeout(ctx, pathTimeout)
 	defer cancel()
 
-	for _, v := range job.Spec.Volumes {
-		if v.Backing != workload.BackingHost {
-			continue
-		}
-
-		bind, _ := job.Permit.Containers.Bind(v.Name) // the permit implies one
-		found, err := s.paths.FindBind(ctx, bind, v)
-		if err != nil {
-			return nil, err
-		}
-		mounts = append(mounts, found...)
-	}
-
 	for _, m := range job.Spec.HostMounts {
 		grant, _ := job.Permit.Containers.PathGrant(job.Spec.Project, m.Path, m.ReadOnly) // the permit implies one
 		found, failure := s.paths.Find(ctx, hostpath.Request{HostMount: m, Grant: grant, IsLost: m.IsOfEarlierHost(job.Cell)})

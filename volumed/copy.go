@@ -17,13 +17,10 @@ import (
 
 // A synchronous volume has no chunks, so a copy from or to one travels as the archive of an export.
 
-var (
-	errNotEmpty  = errors.New("the new volume is not empty")
-	errUntrusted = errors.New("the snapshot may have wrong data, because its volume was damaged\n" +
-		"  Export it, and check its files.")
-)
+var errUntrusted = errors.New("the snapshot may have wrong data, because its volume was damaged\n" +
+	"  Export it, and check its files.")
 
-// original is the snapshot of another volume that a request copies or converts.
+// original is the snapshot of another volume that a request copies.
 type original struct {
 	daemon  *Daemon
 	request *volumepb.Request
@@ -34,9 +31,6 @@ type original struct {
 // findOriginal asks the cell that a request names for its snapshot.
 func (d *Daemon) findOriginal(ctx context.Context, q *volumepb.Request) (*original, error) {
 	o := &original{daemon: d, request: q, peer: replica.Peer{Group: q.Source, Cell: q.Cell, Synchronous: q.SourceSynchronous}}
-	if o.isConverted() {
-		o.peer.Group, o.peer.Synchronous = q.Group, !q.Synchronous
-	}
 
 	history, err := o.call(ctx, volumepb.Operation_OPERATION_HISTORY, nil)
 	if err != nil {
@@ -55,10 +49,6 @@ func (d *Daemon) findOriginal(ctx context.Context, q *volumepb.Request) (*origin
 
 	o.summary = history.Snapshots[i]
 	return o, nil
-}
-
-func (o *original) isConverted() bool {
-	return o.request.Operation == volumepb.Operation_OPERATION_CONVERT
 }
 
 func (o *original) call(ctx context.Context, operation volumepb.Operation, each func(*volumepb.Reply) error) (last *volumepb.Reply, err error) {
@@ -98,14 +88,12 @@ func (o *original) unpack(ctx context.Context, tree string, r *replica.Replica, 
 		}
 		return err
 	})
+	if err != nil {
+		return err
+	}
 
 	dropped = cmp.Or(dropped, omitted)
-	switch {
-	case err != nil:
-		return err
-	case dropped != "" && o.isConverted(): // a conversion deletes its source
-		return fmt.Errorf("a conversion would drop %s\n  Remove them first.", dropped)
-	case dropped != "":
+	if dropped != "" {
 		r.NoteIncomplete(dropped)
 	}
 	return arrangeTree(tree, o.request)
@@ -176,27 +164,4 @@ func (w *worker) copyFromSync(ctx context.Context, q *volumepb.Request) error {
 		return err
 	}
 	return w.replace(ctx, tree, undoReasonOf(q), labelOf(q))
-}
-
-// convert fills the empty volume from the synchronous volume that it replaces.
-func (w *worker) convert(ctx context.Context, q *volumepb.Request) error {
-	if !w.opened {
-		return errNotOwner
-	}
-	if snapshot.HasData(w.live()) {
-		return errNotEmpty
-	}
-
-	q.NoUndo = true
-	if err := w.copyFromSync(ctx, q); err != nil {
-		return err
-	}
-
-	why := replica.Purpose{Reason: volumepb.ReasonManual, Label: volumepb.ConversionLabel(q.Snapshot)}
-	if err := w.snapshot(ctx, w.freeze, why); err != nil {
-		return err
-	}
-
-	w.replica.Note("converted from a synchronous volume")
-	return nil
 }

@@ -120,7 +120,7 @@ func (d *Daemon) withSlowPeer(ctx context.Context, peer replica.Peer, timeout ti
 
 var destructive = []volumepb.Operation{
 	volumepb.Operation_OPERATION_RESTORE, volumepb.Operation_OPERATION_IMPORT, volumepb.Operation_OPERATION_DISCARD,
-	volumepb.Operation_OPERATION_CONVERT, volumepb.Operation_OPERATION_FILL, volumepb.Operation_OPERATION_DELETE,
+	volumepb.Operation_OPERATION_FILL, volumepb.Operation_OPERATION_DELETE,
 	volumepb.Operation_OPERATION_REPAIR, volumepb.Operation_OPERATION_RECEIVE,
 }
 
@@ -324,8 +324,6 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 		})
 	case volumepb.Operation_OPERATION_RESTORE:
 		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.restore(ctx, q) })
-	case volumepb.Operation_OPERATION_CONVERT:
-		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.convert(ctx, q) })
 	case volumepb.Operation_OPERATION_IMPORT:
 		return g.importArchive(ctx, conn, q)
 	case volumepb.Operation_OPERATION_FILL:

@@ -172,8 +172,5 @@ func (d *device) finish(q *volumepb.Request) {
 
 // purposeOfResult describes the snapshot of the data that a request writes.
 func purposeOfResult(q *volumepb.Request) replica.Purpose {
-	if q.Operation == volumepb.Operation_OPERATION_CONVERT {
-		return replica.Purpose{Label: volumepb.ConversionLabel(q.Snapshot)}
-	}
 	return replica.Purpose{Reason: volumepb.ReasonAfterRestore, Label: labelOf(q)}
 }

@@ -494,28 +494,3 @@ func (v *syncVolume) importArchive(ctx context.Context, conn *volumepb.Conn, q *
 	}
 	return nil
 }
-
-// convert fills the empty volume from the snapshot volume that it replaces.
-func (v *syncVolume) convert(ctx context.Context, q *volumepb.Request) error {
-	err := v.daemon.borrowMount(ctx, v.name, holder.Sync, func(root string, _ holder.Grant) error {
-		if snapshot.HasData(root) {
-			return errNotEmpty
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-
-	q.NoUndo = true
-	from, err := v.copySource(ctx, q)
-	if err != nil {
-		return err
-	}
-	if err := from.apply(); err != nil {
-		return err
-	}
-
-	v.replica.Note("converted from a snapshot volume")
-	return nil
-}

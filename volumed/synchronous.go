@@ -92,8 +92,6 @@ func (v *syncVolume) perform(ctx context.Context, conn *volumepb.Conn, q *volume
 		return v.prepare(ctx, q, result)
 	case volumepb.Operation_OPERATION_RESTORE:
 		return v.restore(ctx, q)
-	case volumepb.Operation_OPERATION_CONVERT:
-		return v.convert(ctx, q)
 	case volumepb.Operation_OPERATION_IMPORT:
 		return v.importArchive(ctx, conn, q)
 	case volumepb.Operation_OPERATION_FILL:

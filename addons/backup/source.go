@@ -204,7 +204,7 @@ func (d *definition) addReadableFields() error {
 func volumeNames(status *api.Status) (names []string) {
 	for _, v := range status.Volumes {
 		hasNeverExisted := v.Owner == "" && len(v.Replicas) == 0
-		if !v.OnlyHostDirectories && !hasNeverExisted && workload.ValidVolumeGroup(v.Name) {
+		if !hasNeverExisted && workload.ValidVolumeGroup(v.Name) {
 			names = append(names, v.Name)
 		}
 	}
@@ -266,8 +266,8 @@ func (v *volume) refresh(name string) error {
 	if len(matches) == 0 {
 		return errVolumeRemoved
 	}
-	if group, _ := workload.SplitVolumeGroup(name); len(matches) > 1 || len(status.Conversions[group]) > 0 {
-		return errors.New("it is being converted, or a volume of each kind has its name")
+	if len(matches) > 1 {
+		return errors.New("a volume of each kind has its name")
 	}
 
 	previousOwner := v.Owner

@@ -107,7 +107,7 @@ func printProjectVolumes(w io.Writer, status *api.Status, list []api.VolumeStatu
 	for _, v := range list {
 		replication := "snapshots"
 		switch {
-		case v.OnlyHostDirectories || len(v.Replicas) < 2:
+		case len(v.Replicas) < 2:
 			replication = "none"
 		case v.Replication == "sync":
 			replication = "synchronous"

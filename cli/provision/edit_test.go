@@ -21,20 +21,20 @@ func named(t testing.TB, text string) statement {
 }
 
 func TestEditKeepsCommentsAndOtherStatements(t *testing.T) {
-	f := &file{name: "runnerd.policy", text: "# media\nbind media /srv\nbind  logs /var/log # why\n" +
+	f := &file{name: "runnerd.policy", text: "# media\npath /srv project=tv\npath  /logs project=a # why\n" +
 		"process /bin/a {\n  sha256 any # }\n}\n#port_min 80\nexec web"}
-	for _, text := range []string{"bind media", "process /bin/a", "port_min", "exec we"} {
+	for _, text := range []string{"path /srv", "process /bin/a", "port_min", "exec we"} {
 		if err := f.remove(func(s statement) bool { return s.matches(named(t, text)) }); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	f.add(named(t, "bind logs   /var/log"))
+	f.add(named(t, "path /logs   project=a"))
 	f.add(named(t, "port_min 25"))
-	if want := "# media\nbind  logs /var/log # why\n#port_min 80\nexec web\nport_min 25\n"; f.text != want {
+	if want := "# media\npath  /logs project=a # why\n#port_min 80\nexec web\nport_min 25\n"; f.text != want {
 		t.Errorf("got %q, want %q", f.text, want)
 	}
-	if want := []string{"- bind media /srv", "- process /bin/a { sha256 any }", "+ port_min 25"}; !slices.Equal(f.changes, want) {
+	if want := []string{"- path /srv project=tv", "- process /bin/a { sha256 any }", "+ port_min 25"}; !slices.Equal(f.changes, want) {
 		t.Errorf("got changes %q, want %q", f.changes, want)
 	}
 }

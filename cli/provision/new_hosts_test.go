@@ -40,7 +40,7 @@ func recordingHost(t *testing.T, destination ssh.Destination) (h *plannedHost, r
 func TestPlanSendsSecretsOnlyToKnownHostsOfARealChange(t *testing.T) {
 	const text = `cluster 5d0c2b7e91a4f368
 host root@host1 { cell 3f9a6c01d2b47e58 }
-policy runnerd { bind loot /${TOKEN} }
+policy runnerd { share /loot/${TOKEN} }
 policy edged { certificate /${TOKEN} /key }`
 
 	for _, test := range []struct{ isKnown, dryRun, isSent bool }{
@@ -87,7 +87,7 @@ func TestOlderVersionNeedsAFlag(t *testing.T) {
 func TestPlanNamesAllMissingSecretsAtOnce(t *testing.T) {
 	f, err := clusterfile.Parse("proposed", `cluster 5d0c2b7e91a4f368
 host root@host1 { cell 3f9a6c01d2b47e58 }
-policy runnerd { bind files /${FIRST} }
+policy runnerd { share /files/${FIRST} }
 policy edged { certificate /${SECOND} /${THIRD} }`)
 	if err != nil {
 		t.Fatal(err)

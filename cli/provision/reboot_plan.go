@@ -224,7 +224,7 @@ func withVolumes(status *api.Status, cell string, pinned []string) (staying, int
 			return c.ID != cell && takesWork && isAllowed
 		}
 		hasPinnedUser := slices.ContainsFunc(v.Workloads, func(key string) bool { return slices.Contains(pinned, key) })
-		canMove := !v.Tied && !hasPinnedUser && slices.ContainsFunc(status.Cells, couldOwn)
+		canMove := !hasPinnedUser && slices.ContainsFunc(status.Cells, couldOwn)
 
 		if v.Owner == cell && !canMove {
 			staying = append(append(staying, v.Name), v.Workloads...)

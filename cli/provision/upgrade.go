@@ -287,7 +287,7 @@ func isImpaired(v api.VolumeStatus) bool {
 }
 
 // settledVolumeStates lists the states in which a volume has all the redundancy that it can have.
-var settledVolumeStates = []api.VolumeState{api.VolumeOK, api.VolumeStopped, api.VolumeUnused, api.VolumeHost}
+var settledVolumeStates = []api.VolumeState{api.VolumeOK, api.VolumeStopped, api.VolumeUnused}
 
 // observer reads a host's status across restarts of its daemon, with as few logins as possible.
 type observer struct {

@@ -122,8 +122,6 @@ func decodeDefinition(saved api.BackupDefinition) (d Definition, err error) {
 		return d, err
 	}
 
-	d.Spec.Conversion = workload.ConversionNone
-	d.Spec.ConversionID = 0
 	if len(saved.Environment) == 0 {
 		return d, nil
 	}

@@ -87,21 +87,14 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 		return "without a majority, this loses any writes that only the missing hosts have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:
 		return "the host keeps its own data, but if the missing hosts have taken over meanwhile, only one side's writes remain current"
-	case c.OnlyHostDirectories:
-		return "it will use its own host directory, whatever that contains"
 	case !successor.HasData:
 		return "it will start with an empty volume"
 	}
 
-	loss := "this loses any writes " + c.AtRisk.String()
 	if c.AtRisk.To.IsZero() {
-		loss = "this loses any writes that only the missing hosts have"
+		return "this loses any writes that only the missing hosts have"
 	}
-	if len(c.HostDirectories) > 0 {
-		loss += ", and host directories are not copied"
-	}
-
-	return loss
+	return "this loses any writes " + c.AtRisk.String()
 }
 
 // describeRescue says what becomes of the snapshots of a replica that is damaged or was catching up. They are in the same device.
@@ -128,12 +121,6 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 	}
 
 	best := c.successor()
-	if c.OnlyHostDirectories && len(c.Candidates) == 0 {
-		return exit.Errorf(exit.Failed, "no reachable host offers the host directory of volume %s\n"+
-			"  Run `colloid cluster policy add runnerd 'bind NAME PATH' --host HOST`.", c.Name)
-	}
-
-	empty = empty || c.OnlyHostDirectories
 	ownsSnapshot := best.Cell == c.Owner && best.Head.Number != 0
 	hasData := best.HasData || ownsSnapshot
 	if !hasData && c.isSynchronous() {
@@ -206,41 +193,5 @@ func volumeAcknowledgeCommand(a *client.App) *cobra.Command {
 		}
 
 		return nil
-	})
-}
-
-func volumeReassignCommand(a *client.App) *cobra.Command {
-	return onVolume(a, waitsForCommit(&cobra.Command{
-		Use:   "reassign VOLUME",
-		Short: "Let a workload with a host directory move to another host",
-		Long: `A workload with a host directory stays on its host, even if you drain that host. This command moves the workload to
-another host whose policy offers the same directory. Colloid does not copy the directory, so copy it first. If the
-current host is down, use "colloid volumes promote" instead.`,
-		Example: "  colloid volumes reassign media",
-		Args:    cobra.ExactArgs(1),
-	}), func(c *volumeClient, _ []string) error {
-		owner, epoch := c.Owner, c.Epoch
-		switch {
-		case !c.Tied:
-			return exit.Errorf(exit.Failed, "volume %s has no host directory\n  To move it, drain its host.", c.Name)
-		case !c.Serving:
-			return exit.Errorf(exit.Failed, "volume %s is not being served\n  If its host is lost, use `colloid volumes promote`.", c.Name)
-		case !slices.ContainsFunc(c.Candidates, func(cell string) bool { return cell != owner }):
-			return exit.Errorf(exit.Failed, "no other host can run the workloads of volume %s\n"+
-				"  Run `colloid cluster policy add runnerd 'bind NAME PATH' --host HOST` for another host.", c.Name)
-		}
-
-		err := c.await("the volume to move", func() (bool, error) {
-			if c.Owner != owner {
-				return true, nil
-			}
-			return false, c.request(api.VolumeRequest{Release: true, Epoch: epoch})
-		})
-		if err == nil {
-			a.Data("%s is now owned by %s", c.Name, client.CellName(c.status, c.Owner))
-			a.Result.Add(client.KindVolume, c.Name, "moved")
-		}
-
-		return err
 	})
 }

@@ -179,7 +179,7 @@ func (c *volumeClient) listVolumes(group string) (map[string][]byte, error) {
 	case len(matches) == 0:
 		return nil, fmt.Errorf("%s has not been created", group)
 	case len(matches) > 1:
-		return nil, fmt.Errorf("%s is being converted", group)
+		return nil, fmt.Errorf("a volume of each kind is named %s", group)
 	case !matches[0].Serving:
 		return nil, fmt.Errorf("%s is %s, and no host serves it", group, matches[0].State)
 	}

@@ -104,7 +104,7 @@ func (c *volumeClient) mountedVolumes() (names []string, project string, err err
 
 			project = spec.Project
 			for _, v := range spec.Volumes {
-				if v.Backing != workload.BackingHost && !slices.Contains(names, v.Name) {
+				if !slices.Contains(names, v.Name) {
 					names = append(names, v.Name)
 				}
 			}

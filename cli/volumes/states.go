@@ -83,7 +83,7 @@ func (c *volumeClient) use(status *api.Status) bool {
 // hasData reports whether a workload may have written anything that a snapshot would hold.
 func (c *volumeClient) hasData() bool {
 	isNew := c.State == api.VolumeStarting && c.Bytes == 0 && !c.Serving
-	return !c.OnlyHostDirectories && len(c.Replicas) > 0 && !isNew
+	return len(c.Replicas) > 0 && !isNew
 }
 
 // CanSave reports whether a volume has data, and a cell that could take a snapshot of it.

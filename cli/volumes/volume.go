@@ -37,8 +37,8 @@ that currently mounts it.`,
 
 	command.AddCommand(listCommand(a), fillCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
-		volumeScrubCommand(a), volumeSetReplicationCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
-		volumeReassignCommand(a), volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a), volumeFilesCommand(a))
+		volumeScrubCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
+		volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a), volumeFilesCommand(a))
 
 	return command
 }
@@ -81,10 +81,6 @@ Automatic snapshots do not count towards that limit.`,
 		Example: "  colloid volumes snapshot db",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
-		if err := c.checkHostDirectories(true); err != nil {
-			return err
-		}
-
 		return c.whileMounted(func() error { return c.takeSnapshot(stop) })
 	})
 
@@ -109,26 +105,6 @@ func (c *volumeClient) takeSnapshot(stop bool) error {
 }
 
 const stopUsage = "stop the workload for the snapshot instead of pausing it, so that no freeze limit applies"
-
-// checkHostDirectories keeps a snapshot from passing for a complete copy of a group that has host directories. With
-// partial, it only warns, unless nothing else is in the group.
-func (c *volumeClient) checkHostDirectories(partial bool) error {
-	if len(c.HostDirectories) == 0 {
-		return nil
-	}
-
-	names := strings.Join(c.HostDirectories, ", ")
-	switch {
-	case c.OnlyHostDirectories:
-		return exit.Errorf(exit.Failed, "volume %s is a host directory, which has no snapshots\n  Copy its files on its host.", c.Name)
-	case !partial:
-		return exit.Errorf(exit.Failed, "volume %s includes the host directory %s, which is in no snapshot\n"+
-			"  Copy its files on its host, and add --skip-host-directories.", c.Name, names)
-	}
-
-	c.app.Talk("colloid: the host directory %s is not included", names)
-	return nil
-}
 
 func volumeHistoryCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
@@ -276,9 +252,6 @@ func (c *volumeClient) restore(s *Snapshot) error {
 	if err := c.refuseHeld(); err != nil {
 		return err
 	}
-	if err := c.checkHostDirectories(true); err != nil {
-		return err
-	}
 	if err := c.authorize(c.Owner); err != nil {
 		return err
 	}
@@ -329,7 +302,7 @@ func (c *volumeClient) checkDropped(reply *volumepb.Reply) error {
 
 func volumeExportCommand(a *client.App) *cobra.Command {
 	var id string
-	var stop, partial bool
+	var stop bool
 	var paths []string
 	command := onVolume(a, &cobra.Command{
 		Use:   "export VOLUME FILE",
@@ -347,9 +320,6 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 		Args:        cobra.ExactArgs(2),
 		Annotations: client.Properties{Streams: true}.Annotations(),
 	}, func(c *volumeClient, arguments []string) error {
-		if err := c.checkHostDirectories(partial); err != nil {
-			return err
-		}
 		if arguments[0] == "-" {
 			return cmp.Or(c.export(id, stop, paths, a.Output), c.omitted)
 		}
@@ -378,7 +348,6 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 	command.Flags().StringVar(&id, "snapshot", "", "export the existing snapshot with this `ID`")
 	command.Flags().StringArrayVar(&paths, "path", nil, "export only the file or directory with this `PATH`; may be repeated")
 	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
-	command.Flags().BoolVar(&partial, "skip-host-directories", false, "export the other volumes of a group with host directories")
 	command.MarkFlagsMutuallyExclusive("snapshot", "stop")
 	return command
 }
@@ -480,7 +449,7 @@ func (c *volumeClient) warnIfUntrusted(reply *volumepb.Reply) {
 }
 
 func volumeImportCommand(a *client.App) *cobra.Command {
-	var partial, noUndo, yes bool
+	var noUndo, yes bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "import VOLUME FILE",
 		Short: "Replace a volume's data with a tar archive",
@@ -498,9 +467,6 @@ workload stopped until another import or a restore succeeds.`,
 		Example: "  colloid volumes import db db.tar",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
-		if err := c.checkHostDirectories(partial); err != nil {
-			return err
-		}
 		if noUndo && arguments[0] == "-" && !yes {
 			return exit.Errorf(exit.Usage, "--no-undo needs --yes if the archive comes from standard input")
 		}
@@ -532,7 +498,6 @@ workload stopped until another import or a restore succeeds.`,
 		return c.importAnyLayout(file, uint64(info.Size()), needed)
 	})
 
-	command.Flags().BoolVar(&partial, "skip-host-directories", false, "import the other volumes of a group with host directories")
 	command.Flags().BoolVar(&noUndo, "no-undo", false, noUndoUsage)
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	return command

@@ -30,7 +30,6 @@ type volumeClient struct {
 	session *client.Session
 	status  *api.Status
 	timeout time.Duration
-	kind    string // selects one of the two volumes that share a name during a conversion; may be empty
 	only    string // the one volume of the group that a restore replaces; may be empty
 	noUndo  bool   // the operator has given up the data that a restore replaces
 	stream  string // the name of the streams, if they are confined; see api.VolumeStreamOwn
@@ -46,19 +45,9 @@ func (c *volumeClient) refresh() (err error) {
 	if err != nil {
 		return err
 	}
-	if c.kind == "" {
-		c.VolumeStatus, err = findVolume(c.status, c.Name)
-		return err
-	}
 
-	c.VolumeStatus = api.VolumeStatus{Name: c.Name, Replication: c.kind} // it may not exist yet
-	for _, v := range c.status.Volumes {
-		if v.Name == c.Name && kindOf(&v) == c.kind {
-			c.VolumeStatus = v
-		}
-	}
-
-	return nil
+	c.VolumeStatus, err = findVolume(c.status, c.Name)
+	return err
 }
 
 // find selects the volume that the operator's name for it means. The command may go on to delete or overwrite that one.

@@ -82,20 +82,8 @@ func printVolumes(a *client.App, status *api.Status) error {
 		if v.HistoryBytes > 0 { // a new owner measures the history only when it mounts the volume
 			history = volumeSize(v.HistoryBytes)
 		}
-		if len(status.Conversions[groupOf(v.Name)]) > 0 && v.State == "ok" {
-			v.State = "converting" // one of the two volumes is not complete
-		}
 
-		kind := kindOf(&v)
-		if v.OnlyHostDirectories {
-			kind = "host"
-			size, replicas = "-", nil
-		}
-		if len(v.HostDirectories) > 0 {
-			replicas = append(replicas, "not replicated: "+strings.Join(v.HostDirectories, " "))
-		}
-
-		t.Row(v.Name, kind, string(v.State), output.OrDash(client.CellName(status, v.Owner)), size, history, room,
+		t.Row(v.Name, kindOf(&v), string(v.State), output.OrDash(client.CellName(status, v.Owner)), size, history, room,
 			output.OrDash(v.Failover), atRisk, snapshotInterval(&v), backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
 	}
 
@@ -120,17 +108,14 @@ func printVolumeAlarms(a *client.App, status *api.Status) {
 }
 
 func snapshotInterval(v *api.VolumeStatus) string {
-	if v.SnapshotSeconds == 0 || v.OnlyHostDirectories {
+	if v.SnapshotSeconds == 0 {
 		return "-"
 	}
 	return output.Duration(int64(v.SnapshotSeconds))
 }
 
 func backupAge(status *api.Status, v *api.VolumeStatus) string {
-	switch {
-	case v.OnlyHostDirectories:
-		return "-"
-	case v.LastBackup.IsZero():
+	if v.LastBackup.IsZero() {
 		return "none"
 	}
 
@@ -173,7 +158,7 @@ func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {
 		}
 	}
 
-	// Two volumes share a name during a conversion.
+	// The two sides of a partition can each create a volume of another kind under one name.
 	matches = slices.CompactFunc(matches, func(a, b api.VolumeStatus) bool { return a.Name == b.Name })
 	switch len(matches) {
 	case 0:

@@ -212,7 +212,7 @@ func readRelated(s *client.Session, all []Desired) (stored map[string]*workload.
 	return stored, unsigned, nil
 }
 
-// chooseVolumes decides on the backing, the awaited data and the kind of each volume.
+// chooseVolumes decides on the awaited data and the kind of each volume.
 func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []Desired) (err error) {
 	var status client.Agreed
 	readStatus := func() (_ *api.Status, err error) {
@@ -227,9 +227,6 @@ func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []De
 		return err
 	}
 
-	if err := chooseBackings(status, stored, all); err != nil {
-		return err
-	}
 	if err := applyLimits(s, all); err != nil {
 		return err
 	}
@@ -278,7 +275,6 @@ func previewVolumes(candidate client.Agreed, stored map[string]*workload.Spec, o
 		all[i].Spec = &spec
 	}
 
-	conclusions = append(conclusions, chooseBackings(candidate, stored, all) == nil)
 	for _, g := range volumeGroupsOf(all) {
 		kind, _ := g.requestedKind() // the error does not depend on the status
 		kind = cmp.Or(kind, g.existingKind(status, stored))

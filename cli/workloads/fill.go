@@ -44,12 +44,6 @@ type dataChoice struct {
 func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
 	source, hasSource := d.sources[v.Name]
 	directory := source.Directory
-	if v.Backing == workload.BackingHost {
-		if hasSource {
-			d.addNote("%s: %s is not copied to the host directory %s", client.NameOf(d.Key), directory, v.Name)
-		}
-		return nil
-	}
 
 	group := d.Spec.VolumeGroup(d.Key, 0)
 	exists := d.hasGroupIn(c.status)
@@ -107,7 +101,7 @@ func (d *Desired) hasGroupIn(status *api.Status) bool {
 func inheritMark(v *workload.Volume, workloads map[string]*workload.Spec, group string) (isMounted bool) {
 	for key, spec := range workloads {
 		for _, other := range spec.Volumes {
-			if other.Name == v.Name && spec.GroupName(key) == group && other.Backing != workload.BackingHost {
+			if other.Name == v.Name && spec.GroupName(key) == group {
 				v.AwaitData = max(v.AwaitData, other.AwaitData)
 				v.OnlyImport = v.OnlyImport || other.OnlyImport
 				isMounted = true

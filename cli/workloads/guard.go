@@ -152,15 +152,6 @@ func checkMounts(old, spec *workload.Spec, removed []workload.Volume) error {
 			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data\n"+
 				"  Check the volume's name and path, or %s.", v.Name, v.MountPath, remedy)
 		}
-
-		switched := func(other workload.Volume) bool {
-			return other.Name == v.Name && (other.Backing == workload.BackingHost) != (v.Backing == workload.BackingHost)
-		}
-		if slices.ContainsFunc(spec.Volumes, switched) {
-			return fmt.Errorf("volume %s would change between a host directory and a replicated one, "+
-				"so the workload would start without its data\n"+
-				"  Check host=, or use --force.", v.Name)
-		}
 	}
 
 	return nil

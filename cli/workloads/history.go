@@ -262,12 +262,12 @@ func FindVolume(status *api.Status, name string) *api.VolumeStatus {
 	return nil
 }
 
-// DirectoriesOf returns the replicated volumes of a group that the workloads mount.
+// DirectoriesOf returns the volumes of a group that the workloads mount.
 func DirectoriesOf(specs map[string]*workload.Spec, group string) []string {
 	names := map[string]bool{}
 	for key, spec := range specs {
 		for _, v := range spec.Volumes {
-			if v.Backing != workload.BackingHost && spec.IsVolumeGroup(key, group) {
+			if spec.IsVolumeGroup(key, group) {
 				names[v.Name] = true
 			}
 		}

@@ -159,8 +159,6 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 	p, isKnown := g.price(status)
 	var reason string
 	switch replicas, owners := replicaCells(status), g.ownerCells(status); {
-	case len(d.Spec.HostDirectories()) == len(d.Spec.Volumes) && len(g.members) == 1:
-		return workload.ReplicationSnapshot // nothing is replicated, as chooseBackings has noted
 	case g.snapshotSetting() != "":
 		reason = g.snapshotSetting()
 	case len(replicas) < 3:

@@ -179,7 +179,7 @@ func (s *scrape) instances(usage []attach.InstanceUsage) {
 func (s *scrape) volumes() {
 	for i, v := range s.status.Volumes {
 		if i > 0 && s.status.Volumes[i-1].Name == v.Name {
-			continue // two volumes share a name during a conversion, and a series must be unique
+			continue // a volume of each kind can have the name, and a series must be unique
 		}
 
 		var available float64

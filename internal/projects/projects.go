@@ -131,7 +131,7 @@ func (p *Project) state(alarms []api.Alarm) (state api.WorkloadState, service st
 }
 
 func (p *Project) isDegraded(alarms []api.Alarm) bool {
-	sound := []api.VolumeState{api.VolumeOK, api.VolumeHost, api.VolumeStopped, api.VolumeUnused, api.VolumeMoving}
+	sound := []api.VolumeState{api.VolumeOK, api.VolumeStopped, api.VolumeUnused, api.VolumeMoving}
 	for _, v := range p.Volumes {
 		if !slices.Contains(sound, v.State) {
 			return true
@@ -165,9 +165,7 @@ func (p *Project) cells() []string {
 func (p *Project) backup() time.Time {
 	var times []time.Time
 	for _, v := range p.Volumes {
-		if !v.OnlyHostDirectories {
-			times = append(times, v.LastBackup)
-		}
+		times = append(times, v.LastBackup)
 	}
 
 	if len(times) == 0 {

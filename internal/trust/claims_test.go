@@ -15,7 +15,6 @@ func TestDeployKeyClaimsNothingOutsideItsPrefix(t *testing.T) {
 		return workload.Spec{VIPs: []workload.VIP{{Address: a.As16(), Port: 80, Target: 80}}}
 	}
 
-	directory := []workload.Volume{{Name: "media", MountPath: "/m", Backing: workload.BackingHost}}
 	for name, test := range map[string]struct {
 		spec    workload.Spec
 		allowed bool
@@ -30,7 +29,6 @@ func TestDeployKeyClaimsNothingOutsideItsPrefix(t *testing.T) {
 		"a device":                     {workload.Spec{Container: workload.Container{Devices: []workload.Device{{Path: "/dev/sda"}}}}, false},
 		"avoiding a foreign workload":  {workload.Spec{Avoid: []string{"db"}}, false},
 		"avoiding its own workload":    {workload.Spec{Avoid: []string{"ci-db"}}, true},
-		"a host directory":             {workload.Spec{Stateful: true, Volumes: directory}, false},
 		"a port":                       {workload.Spec{Ports: []workload.Port{{Host: 443, Container: 80}}}, false},
 		"a granted port":               {workload.Spec{Ports: []workload.Port{{Host: 8080, Container: 80}}}, true},
 		"an address":                   {vip(other), false},

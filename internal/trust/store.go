@@ -155,12 +155,6 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		}
 	}
 
-	for _, directory := range spec.HostDirectories() {
-		if !o.Covers(directory) {
-			return refuse("host directory", directory)
-		}
-	}
-
 	// Placement keeps the two workloads apart in both directions, so this could leave another's workload no cell.
 	for _, name := range spec.Avoid {
 		if !o.Covers(name) {
@@ -262,7 +256,7 @@ func (o Operator) mayConsume(spec *workload.Spec) error {
 
 	for _, v := range spec.Volumes {
 		switch {
-		case o.MaxVolumeSize == 0 || v.Backing == workload.BackingHost:
+		case o.MaxVolumeSize == 0:
 		case !spec.IsSync():
 			return fmt.Errorf("operator %s may use only synchronous volumes, because hosts cannot limit the size of others, "+
 				"and %s is not synchronous\n"+
@@ -293,7 +287,7 @@ func (o Operator) ApplyLimits(spec *workload.Spec) (changes []string) {
 	}
 
 	for i := range spec.Volumes {
-		if v := &spec.Volumes[i]; v.SizeMiB == 0 && o.MaxVolumeSize != 0 && v.Backing != workload.BackingHost {
+		if v := &spec.Volumes[i]; v.SizeMiB == 0 && o.MaxVolumeSize != 0 {
 			v.SizeMiB = uint32(o.MaxVolumeSize)
 			changes = append(changes, fmt.Sprintf("volume %s to %v", v.Name, o.MaxVolumeSize))
 		}

@@ -97,7 +97,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	s := reflect.ValueOf(*full())
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
-		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" || name == "Generation" || strings.HasPrefix(name, "Conversion") ||
+		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" || name == "Generation" ||
 			name == "Replication" || name == "Client" || name == "ProxyProtocol" || strings.HasPrefix(name, "Stopped") || strings.HasPrefix(name, "Restore") {
 			continue // mutually exclusive with fields that are set
 		}
@@ -290,7 +290,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
 		"EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
-		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true, "Conversion": true, "ConversionID": true,
+		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
 		"StoppedReplicas": true, "StoppedEveryCell": true, "LastCells": true}
 
 	for i := range reflect.TypeFor[Spec]().NumField() {
@@ -402,8 +402,6 @@ func FuzzDecode(f *testing.F) {
 		s.Client = ""
 		s.StoppedReplicas = 0
 		s.StoppedEveryCell = false
-		s.Conversion = ConversionNone
-		s.ConversionID = 0
 		s.RestoreID = 0
 		s.Restore = Restore{}
 

@@ -93,8 +93,8 @@ func recordSpecs(t *testing.T, path string) {
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedEveryCell: true}).Text = ""
 	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Incarnation: 2, LastCells: []uint64{3},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
-	add("stateful.converted", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
-		Volumes: []Volume{{Name: "data", MountPath: "/data"}}, Conversion: ConversionCopying, ConversionID: 5}).Text = ""
+	add("stateful.synchronous", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
+		Volumes: []Volume{{Name: "data", MountPath: "/data"}}}).Text = ""
 	add("spread.restored", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, RestoreID: 6,
 		Restore: Restore{Phase: RestoreDone, Run: 7, Plan: [32]byte{8}, From: "shop", Snapshot: [32]byte{9}, Slot: 1}}).Text = ""
 
@@ -120,7 +120,7 @@ func recordSpecs(t *testing.T, path string) {
 var rareSpecs = []string{
 	`spread web { image a; port 127.0.0.1:80:80; port 9000-9010:9000-9010; health tcp 80 start_period=5s }`,
 	`spread site { image a; port 80; ingress example.com hold=5s; vip 10.0.0.1:443 to=edges }`,
-	`stateful db { image a; volume a /a host=true read_only=true; volume b /b await_data=1; replication snapshot }`,
+	`stateful db { image a; volume a /a read_only=true; volume b /b await_data=1; replication snapshot }`,
 	`stateful mail { image a; docker_compatible true; image_volumes /v /w; reserve_cpu 1; reserve_mem 64mb; group_add mail 7
 		domainname example.org; dns_options ndots:2; tmpfs /t uid=1 gid=2 exec=false; volume data /v copy=false }`,
 	`spread app { image a; unset_env MODE; depends_on cache healthy required=false }`,

@@ -71,18 +71,18 @@ func (s *Spec) DataMounts() []HostMount {
 
 // IsTiedToHost reports whether the workload mounts files that only one host has.
 func (s *Spec) IsTiedToHost() bool {
-	return len(s.HostDirectories()) > 0 || slices.ContainsFunc(s.HostMounts, func(m HostMount) bool { return m.Host != "" })
+	return slices.ContainsFunc(s.HostMounts, func(m HostMount) bool { return m.Host != "" })
 }
 
-// Unreplicated returns the names of the workload's host directories, and the host paths to which it may write.
+// Unreplicated returns the host paths to which the workload may write.
 func (s *Spec) Unreplicated() []string {
-	names := s.HostDirectories()
+	var paths []string
 	for _, m := range s.HostMounts {
 		if !m.ReadOnly {
-			names = append(names, m.Path)
+			paths = append(paths, m.Path)
 		}
 	}
-	return names
+	return paths
 }
 
 func readHostMount(r *blockReader, s *syntax.Statement) {

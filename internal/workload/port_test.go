@@ -43,7 +43,6 @@ func TestInvalidRangesModesAndFills(t *testing.T) {
 		"network_mode host a; port 80":                 "outside the cluster network",
 		"network_mode host a; sysctl net.ipv4.a 1":     "would change the host",
 		"volume data /data from=data; replicas 2":      "only one replica",
-		"volume data /data host=true await_data=1":     "cannot wait",
 		"volume data /data await_data=1; replicas all": "cannot wait",
 	} {
 		if _, err := parseLines(lines); err == nil || !strings.Contains(err.Error(), want) {

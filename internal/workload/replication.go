@@ -1,7 +1,6 @@
 package workload
 
 import (
-	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -21,19 +20,6 @@ const (
 	ReplicationSync
 	// ReplicationSnapshot copies snapshots in the background, so a failover loses the writes since the last one.
 	ReplicationSnapshot
-)
-
-// Conversion is the phase of a change of kind. Except in ConversionNone, the group's workloads do not run, and a volume
-// of each kind may exist. In every phase, Spec.Replication names the kind that has the data.
-type Conversion uint8
-
-// Phases of a conversion.
-const (
-	ConversionNone Conversion = iota
-	// ConversionCopying asks for an empty volume of the other kind, into which the data is copied.
-	ConversionCopying
-	// ConversionSettled follows both success and failure. The volume of the other kind is unused, and is removed.
-	ConversionSettled
 )
 
 // Defaults and limits of synchronous volumes.
@@ -65,7 +51,6 @@ func readReplication(r *blockReader, s *syntax.Statement) {
 
 func (s *Spec) checkReplication(l *problems) {
 	l.need(s.Replication <= ReplicationSnapshot, "replication", "kind %d is unknown, expected sync or snapshot", s.Replication)
-	l.need(s.Conversion <= ConversionSettled, "replication", "conversion phase %d is unknown", s.Conversion)
 	l.need(s.Replication == ReplicationDefault || len(s.Volumes) > 0, "replication",
 		"only volumes are replicated; add a volume or remove this setting")
 	if s.Replication != ReplicationSync {
@@ -79,9 +64,6 @@ func (s *Spec) checkReplication(l *problems) {
 
 	for i, v := range s.Volumes {
 		switch {
-		case v.Backing == BackingHost:
-			l.add("volume", i, "volume %s is a host directory, which cannot be replicated; add host=false, or remove "+
-				"replication sync", v.Name)
 		case v.FreezeMilliseconds != 0:
 			l.add("volume", i, "volume %s is synchronous, so a snapshot never pauses the workload; remove freeze=", v.Name)
 		case v.Keep > SyncKeepMax:
@@ -105,8 +87,6 @@ func (s *Spec) SnapshotSetting() string {
 
 	for _, v := range s.Volumes {
 		switch {
-		case v.Backing == BackingHost:
-			return "the host directory " + v.Name
 		case v.EverySeconds != 0:
 			return "every="
 		case v.FreezeMilliseconds != 0:
@@ -122,14 +102,9 @@ func (s *Spec) SnapshotSetting() string {
 // IsSync reports whether the workload's data is in synchronous volumes.
 func (s *Spec) IsSync() bool { return s.Replication == ReplicationSync }
 
-// NeedsVolumes reports whether the workload needs volumes of the synchronous kind, or else of the snapshot kind.
-func (s *Spec) NeedsVolumes(isSync bool) bool {
-	return len(s.Volumes) > 0 && (s.IsSync() == isSync || s.Conversion == ConversionCopying)
-}
-
-// WithKind returns a copy of the spec for volumes of the given kind. If that is a change, the copy lacks the settings
+// withKind returns a copy of the spec for volumes of the given kind. If that is a change, the copy lacks the settings
 // whose meaning depends on the kind. The caller validates it.
-func (s *Spec) WithKind(isSync bool) *Spec {
+func (s *Spec) withKind(isSync bool) *Spec {
 	changed := *s
 	if s.IsSync() == isSync {
 		return &changed
@@ -154,12 +129,4 @@ func (s *Spec) WithKind(isSync bool) *Spec {
 	}
 
 	return &changed
-}
-
-// ConversionStep names the phase of one run of a conversion, or returns "" outside a conversion.
-func (s *Spec) ConversionStep() string {
-	if s.Conversion == ConversionNone {
-		return ""
-	}
-	return fmt.Sprintf("%08x.%d.%d", s.ConversionID, s.Conversion, s.Replication)
 }

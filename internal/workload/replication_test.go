@@ -21,7 +21,6 @@ func TestSyncVolumesRefuseSettingsThatWouldBeIgnored(t *testing.T) {
 		"":                                        "add a volume",
 		"volume data /data freeze=5s":             "never pauses",
 		"volume data /data keep=65":               "at most 64",
-		"volume data /data host=true":             "host directory",
 		"volume data /data size=1mb":              "out of range",
 		"volume data /data; failover ap":          "two writers",
 		"volume data /data; failover_after 1s":    "from 2s",

@@ -2,14 +2,12 @@ package workload
 
 import "slices"
 
-// RolledBack returns the spec that a rollback from current to old applies. It undoes no scaling, restart, restore or
-// conversion of the volumes.
+// RolledBack returns the spec that a rollback from current to old applies. It undoes no scaling, restart or restore. It also
+// keeps the kind of the volumes, which differs if they have been deleted and created again.
 func RolledBack(old, current *Spec) *Spec {
 	spec := new(*old)
 	if len(current.Volumes) > 0 && len(spec.Volumes) > 0 {
-		spec = spec.WithKind(current.IsSync())
-		spec.Conversion = ConversionNone
-		spec.ConversionID = 0
+		spec = spec.withKind(current.IsSync())
 	}
 
 	spec.Generation = current.Generation
@@ -23,8 +21,8 @@ func RolledBack(old, current *Spec) *Spec {
 	return spec
 }
 
-// SameRevision reports whether two specs differ only by what scaling, stopping, restarting, restoring, converting volumes
-// or the order of an update leave behind. A nil spec matches none.
+// SameRevision reports whether two specs differ only by what scaling, stopping, restarting, restoring or the order
+// of an update leave behind. A nil spec matches none.
 func SameRevision(a, b *Spec) bool {
 	if a == nil || b == nil {
 		return false

@@ -183,8 +183,6 @@ type Spec struct {
 	Group         string // workloads of one group share volumes by name and run on the same cell
 
 	Replication          Replication
-	Conversion           Conversion // set by `colloid volumes set-replication`; not part of the configuration text
-	ConversionID         uint32     // random; identifies the run of that command which is in charge
 	ReplicationFactor    uint8
 	Command              []string // replaces the image's entrypoint (OCI); for a process: not used
 	Arguments            []string

@@ -312,14 +312,14 @@ func (s *Spec) checkVolumes(l *problems) {
 				volume.MountPath)
 		}
 
-		isValidSubpath := validPath("/"+volume.Subpath) && s.Runtime == RuntimeOCI && volume.Backing != BackingHost
+		isValidSubpath := validPath("/"+volume.Subpath) && s.Runtime == RuntimeOCI
 		if volume.Subpath != "" && !isValidSubpath {
-			l.add("volume", i, "invalid subpath %q, expected a clean relative path in a container's replicated volume", volume.Subpath)
+			l.add("volume", i, "invalid subpath %q, expected a clean relative path in a container's volume", volume.Subpath)
 		}
 
 		same := func(other Volume) bool {
 			// A container may mount one volume at several paths.
-			isSecondMount := s.Runtime == RuntimeOCI && other.VolumeOptions == volume.VolumeOptions && other.Backing == volume.Backing
+			isSecondMount := s.Runtime == RuntimeOCI && other.VolumeOptions == volume.VolumeOptions
 			return (other.Name == volume.Name && !isSecondMount) || other.MountPath == volume.MountPath
 		}
 		if slices.ContainsFunc(s.Volumes[:i], same) {

@@ -16,7 +16,6 @@ type Volume struct {
 	VolumeOptions
 	ReadOnly bool
 	NoCopy   bool // an empty volume does not get the files of the image
-	Backing  Backing
 	// AwaitData is the number of replicas, counting from the first, whose volume is never created empty. Their instances
 	// wait until "colloid apply" has filled it or "colloid volumes import" has replaced it.
 	AwaitData uint16
@@ -37,30 +36,6 @@ type Fill struct {
 	Directory string // may be relative to the workload file
 	IsOnHost  bool   // Directory is on one of the hosts, and not on the operator's machine
 	IsFile    bool   // if Directory is missing, it stands for a file
-}
-
-// Backing says where the files of a volume are stored.
-type Backing uint8
-
-// Backings of a volume.
-const (
-	// BackingUnset is a replicated directory, unless "colloid apply" finds that the volume is new and that a cell
-	// offers a host directory with its name. It then records BackingHost.
-	BackingUnset Backing = iota
-	// BackingHost is the directory that a bind statement in host policy names. It is neither replicated nor backed up.
-	BackingHost
-	// BackingReplicated is a replicated directory, whatever the cells offer.
-	BackingReplicated
-)
-
-// HostDirectories returns the names of the volumes that are backed by a host directory.
-func (s *Spec) HostDirectories() (names []string) {
-	for _, v := range s.Volumes {
-		if v.Backing == BackingHost && !slices.Contains(names, v.Name) {
-			names = append(names, v.Name)
-		}
-	}
-	return names
 }
 
 // WritesData reports whether the workload has a volume or a host directory that is not read-only.
@@ -92,7 +67,7 @@ const (
 	VolumeHistoryMax = 30 * 24
 )
 
-const volumeUsage = "NAME /PATH [every=60s] [keep=4] [history=168h] [size=10gb] [freeze=5s] [read_only=true] [host=true] " +
+const volumeUsage = "NAME /PATH [every=60s] [keep=4] [history=168h] [size=10gb] [freeze=5s] [read_only=true] " +
 	"[write_back=false] [copy=false] [subpath=PATH] [from=PATH|import=/HOST-PATH] [file=true] [await_data=REPLICAS|await_import=REPLICAS]"
 
 // GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
@@ -157,11 +132,6 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 			v.ReadOnly = r.boolean(value)
 		case "copy":
 			v.NoCopy = !r.boolean(value)
-		case "host":
-			v.Backing = BackingReplicated
-			if r.boolean(value) {
-				v.Backing = BackingHost
-			}
 		case "subpath":
 			v.Subpath = value.Text
 		case "from":
@@ -230,9 +200,6 @@ func (v Volume) words() []string {
 	if v.Subpath != "" {
 		words = append(words, syntax.Quote("subpath="+v.Subpath))
 	}
-	if v.Backing != BackingUnset {
-		words = append(words, "host="+strconv.FormatBool(v.Backing == BackingHost))
-	}
 
 	if v.OnlyImport {
 		words = append(words, "await_import="+strconv.Itoa(int(v.AwaitData)))
@@ -256,18 +223,8 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 		l.need(!v.NoWriteBack || s.IsSync(), "volume", "write_back applies only to synchronous volumes; remove it or "+
 			"add `replication sync`")
 
-		hostWithoutContainer := v.Backing == BackingHost && s.Runtime != RuntimeOCI
-		if v.Backing > BackingReplicated || hostWithoutContainer {
-			l.add("volume", i, "only a container can mount a host directory; remove host= from volume %s", v.Name)
-		}
-		if v.Backing == BackingHost && v.VolumeOptions != (VolumeOptions{}) {
-			l.add("volume", i, "volume %s is a host directory, which has no snapshots; remove its snapshot options, "+
-				"or add host=false", v.Name)
-		}
-
-		if v.AwaitData != 0 && (v.Backing == BackingHost || s.EveryCell) {
-			l.add("volume", i, "volume %s cannot wait for its data, expected a replicated volume and a fixed number of replicas",
-				v.Name)
+		if v.AwaitData != 0 && s.EveryCell {
+			l.add("volume", i, "volume %s cannot wait for its data, expected a fixed number of replicas", v.Name)
 		}
 		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax || v.HistoryHours > VolumeHistoryMax {
 			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h, history=720h and freeze=5m",
@@ -278,9 +235,7 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 
 // clearReplication removes the settings that can change without restarting an instance.
 func (s *Spec) clearReplication() {
-	s.Replication = ReplicationDefault // a conversion stops the instances by itself
-	s.Conversion = ConversionNone
-	s.ConversionID = 0
+	s.Replication = ReplicationDefault
 	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
 
 	if len(s.Volumes) > 0 && !s.Job { // a job's run keeps the setting with which it began
@@ -290,9 +245,6 @@ func (s *Spec) clearReplication() {
 	s.FailoverAfterSeconds, s.MaxLossSeconds = 0, 0
 	for i := range s.Volumes {
 		s.Volumes[i].VolumeOptions = VolumeOptions{}
-		if s.Volumes[i].Backing == BackingReplicated {
-			s.Volumes[i].Backing = BackingUnset
-		}
 	}
 }
 
@@ -313,18 +265,6 @@ func decodeVolumeOptions(r *reader, s *Spec) {
 			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()), uint16(r.uvarint()), false,
 		}
 		s.Volumes[i].NoWriteBack = len(r.rest) > 0 && r.byte() != 0
-	}
-}
-
-func encodeBackings(w *tlvWriter, kind byte, s *Spec) {
-	for i, v := range s.Volumes {
-		w.putIf(v.Backing != BackingUnset, kind, byte(i), byte(v.Backing))
-	}
-}
-
-func decodeBacking(r *reader, s *Spec) {
-	if i := int(r.byte()); i < len(s.Volumes) {
-		s.Volumes[i].Backing = Backing(r.byte())
 	}
 }
 

@@ -24,7 +24,7 @@ var (
 
 	AlarmVolumeCouldBeSync = defineAlarm("volume-could-be-sync",
 		"A snapshot volume would lose its latest writes in a failover, but the cluster now has enough hosts for a synchronous volume.",
-		"Run `colloid volumes set-replication`. To keep the snapshot volume, set `replication` to `snapshot`.")
+		"Export the data, and import it into a new volume. To keep the snapshot volume, set `replication` to `snapshot`.")
 
 	AlarmVolumeDistantOwner = defineAlarm("volume-distant-owner",
 		"The owner of a synchronous volume is far from its other replicas, so commits are much slower than they could be.",
@@ -89,10 +89,6 @@ var (
 	AlarmVolumeStaleCopy = defineAlarm("volume-stale-copy",
 		"A host has an unused copy of a volume, from before you promoted another replica.",
 		"No action is needed.")
-
-	AlarmVolumeTied = defineAlarm("volume-tied",
-		"A workload cannot leave a drained host, because the workload uses a directory of that host.",
-		"Copy the directory to another host, and run `colloid volumes reassign`.")
 
 	AlarmVolumeUnavailable = defineAlarm("volume-unavailable",
 		"A volume has no working owner, and no other host can take over by itself. Its workloads are down.",

@@ -90,13 +90,11 @@ const (
 	VolumeUnused      VolumeState = "unused"  // no workload names it
 	VolumeStarting    VolumeState = "starting"
 	VolumeMoving      VolumeState = "moving"
-	VolumeConverting  VolumeState = "converting"
 	VolumeDegraded    VolumeState = "degraded"
 	VolumeBehind      VolumeState = "behind"  // its snapshots are overdue
 	VolumeDamaged     VolumeState = "damaged" // its file system has errors
 	VolumeConflict    VolumeState = "conflict"
 	VolumeFailover    VolumeState = "failover"    // the owner is down and will be replaced
 	VolumeUnavailable VolumeState = "unavailable" // it cannot get an owner by itself
-	VolumeHost        VolumeState = "host"        // the group has only host directories
 	VolumeUnknown     VolumeState = "unknown"     // the owner does not answer; only the console uses it
 )

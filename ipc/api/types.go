@@ -31,9 +31,6 @@ type Status struct {
 	SyncCells []string `json:"sync_cells,omitempty"`
 	// SyncRoundTrips has, for each of those cells, the milliseconds that it has measured to its nearest peers.
 	SyncRoundTrips map[string]map[string]int `json:"sync_round_trips_ms,omitempty"`
-	// Conversions has, by group and then by cell, the step of a conversion that the cell has confirmed. Such a cell
-	// starts no instance of the group.
-	Conversions map[string]map[string]string `json:"conversions,omitempty"`
 
 	Conflicts  []ConflictInfo `json:"conflicts"`
 	Alarms     []Alarm        `json:"alarms"`
@@ -98,38 +95,37 @@ type LeftInstance struct {
 
 // CellInfo is one member as this cell knows it.
 type CellInfo struct {
-	ID              string            `json:"id"`
-	Hostname        string            `json:"hostname,omitempty"`
-	Labels          map[string]string `json:"labels,omitempty"`
-	Address         string            `json:"address"`
-	State           MemberState       `json:"state"`
-	Unreached       bool              `json:"unreached,omitempty"` // not responding to the local cell, regardless of State
-	Self            bool              `json:"self,omitempty"`
-	InPlacement     bool              `json:"in_placement"`
-	HeldSeconds     int               `json:"held_seconds,omitempty"` // remaining flap damping after recovery
-	Revoked         bool              `json:"revoked,omitempty"`
-	Drained         bool              `json:"drained,omitempty"`      // drained by an operator
-	Reach           string            `json:"reach"`                  // reachability: public, punched, relayed, unknown
-	Path            string            `json:"path,omitempty"`         // direct, punched, relayed, unproven, none: from this cell to it
-	Relay           string            `json:"relay,omitempty"`        // the cell a relayed path goes through
-	PathSeconds     float64           `json:"path_seconds"`           // age of the path, 0 = not known
-	PathAttempts    int               `json:"path_attempts"`          // hole punching attempts by either side
-	ReplicaPath     string            `json:"replica_path,omitempty"` // of synchronous volumes; empty without a connection
-	RTTMicrosecond  int64             `json:"rtt_us"`
-	HeardSeconds    float64           `json:"heard_seconds"` // time since the last verified datagram, -1 = never
-	Version         string            `json:"version,omitempty"`
-	Arch            string            `json:"arch,omitempty"`
-	Runtimes        []string          `json:"runtimes"`
-	Forbidden       []string          `json:"forbidden_runtimes,omitempty"` // runtimes that host policy disables
-	HostDirectories []string          `json:"host_directories,omitempty"`   // volume names that host policy backs with a directory
-	Devices         []string          `json:"devices,omitempty"`            // devices that the host has and its policy grants
-	CPUMillicores   uint32            `json:"cpu_millicores"`
-	MemoryMiB       uint32            `json:"memory_mib"`
-	LimitsEnforced  bool              `json:"limits_enforced"`
-	Instances       int               `json:"instances"`
-	CPUPercent      *int              `json:"cpu_percent,omitempty"` // smoothed host CPU usage, or nil if unknown
-	MemoryPercent   *int              `json:"memory_percent,omitempty"`
-	DiskPercent     *int              `json:"disk_percent,omitempty"`
+	ID             string            `json:"id"`
+	Hostname       string            `json:"hostname,omitempty"`
+	Labels         map[string]string `json:"labels,omitempty"`
+	Address        string            `json:"address"`
+	State          MemberState       `json:"state"`
+	Unreached      bool              `json:"unreached,omitempty"` // not responding to the local cell, regardless of State
+	Self           bool              `json:"self,omitempty"`
+	InPlacement    bool              `json:"in_placement"`
+	HeldSeconds    int               `json:"held_seconds,omitempty"` // remaining flap damping after recovery
+	Revoked        bool              `json:"revoked,omitempty"`
+	Drained        bool              `json:"drained,omitempty"`      // drained by an operator
+	Reach          string            `json:"reach"`                  // reachability: public, punched, relayed, unknown
+	Path           string            `json:"path,omitempty"`         // direct, punched, relayed, unproven, none: from this cell to it
+	Relay          string            `json:"relay,omitempty"`        // the cell a relayed path goes through
+	PathSeconds    float64           `json:"path_seconds"`           // age of the path, 0 = not known
+	PathAttempts   int               `json:"path_attempts"`          // hole punching attempts by either side
+	ReplicaPath    string            `json:"replica_path,omitempty"` // of synchronous volumes; empty without a connection
+	RTTMicrosecond int64             `json:"rtt_us"`
+	HeardSeconds   float64           `json:"heard_seconds"` // time since the last verified datagram, -1 = never
+	Version        string            `json:"version,omitempty"`
+	Arch           string            `json:"arch,omitempty"`
+	Runtimes       []string          `json:"runtimes"`
+	Forbidden      []string          `json:"forbidden_runtimes,omitempty"` // runtimes that host policy disables
+	Devices        []string          `json:"devices,omitempty"`            // devices that the host has and its policy grants
+	CPUMillicores  uint32            `json:"cpu_millicores"`
+	MemoryMiB      uint32            `json:"memory_mib"`
+	LimitsEnforced bool              `json:"limits_enforced"`
+	Instances      int               `json:"instances"`
+	CPUPercent     *int              `json:"cpu_percent,omitempty"` // smoothed host CPU usage, or nil if unknown
+	MemoryPercent  *int              `json:"memory_percent,omitempty"`
+	DiskPercent    *int              `json:"disk_percent,omitempty"`
 	// VolumeSpaceMiB is roughly the free disk space that volumes may use, or nil if that is unknown.
 	VolumeSpaceMiB *uint32 `json:"volume_space_mib,omitempty"`
 }

@@ -5,18 +5,16 @@ import "time"
 // CodeVolume needs write access. It takes a VolumeRequest (JSON) and returns nothing.
 const CodeVolume Code = 0x30
 
-// VolumeRequest removes a volume group, acknowledges its losses, releases it from its host or forces its owner.
+// VolumeRequest removes a volume group, acknowledges its losses or forces its owner.
 type VolumeRequest struct {
 	Name   string `json:"name"`
 	Remove bool   `json:"remove,omitempty"`
-	// Replication is sync or snapshot. It selects one of the two volumes that share a name during a conversion.
+	// Replication is sync or snapshot. It selects the volume if one of each kind has the name.
 	Replication string `json:"replication,omitempty"`
 	// Scrub asks for a scrub of a synchronous volume with at least this ID. Like Owner, it may get lost.
 	Scrub uint64 `json:"scrub,omitempty"`
 	// Acknowledge clears the alarms of the losses with these IDs.
 	Acknowledge []string `json:"acknowledge,omitempty"`
-	// Release lets a tied group move once, provided that it is still in Epoch. Like Owner, it may get lost.
-	Release bool `json:"release,omitempty"`
 	// Owner becomes the owner without a vote, provided that the group is still in Epoch. The request may get lost, so
 	// repeat it until status shows a later epoch.
 	Owner uint64 `json:"owner,omitempty"`
@@ -60,13 +58,6 @@ type VolumeStatus struct {
 	// got through the device.
 	Scrub      uint64 `json:"scrub,omitempty"`
 	ScrubBytes uint64 `json:"scrub_bytes,omitempty"`
-	// HostDirectories names the volumes of the group that are directories of the owner's host. They are in no snapshot
-	// or replica.
-	HostDirectories []string `json:"host_directories,omitempty"`
-	// OnlyHostDirectories is set if the group has no other volumes, and so has neither snapshots nor replicas.
-	OnlyHostDirectories bool `json:"only_host_directories,omitempty"`
-	// Tied is set if the group has, or last had, host directories. It then stays on its owner until it is released.
-	Tied bool `json:"tied,omitempty"`
 
 	State    VolumeState     `json:"state"`
 	Owner    string          `json:"owner,omitempty"`
@@ -85,8 +76,7 @@ type VolumeStatus struct {
 	// FailoverAfterSeconds and MaxLossSeconds are the settings in effect, or 0 if the policy does not use them.
 	FailoverAfterSeconds uint32 `json:"failover_after_seconds,omitempty"`
 	MaxLossSeconds       uint32 `json:"max_loss_seconds,omitempty"`
-	// Candidates lists the cells that could run the group's workloads, best first. It is set only if the group is
-	// tied or is not being served.
+	// Candidates lists the cells that could run the group's workloads, best first. It is set only if the group is not being served.
 	Candidates []string `json:"candidates,omitempty"`
 	// SnapshotSeconds is the real interval of the automatic snapshots, or 0 while none are taken.
 	SnapshotSeconds uint32 `json:"snapshot_seconds,omitempty"`

@@ -2478,15 +2478,14 @@ type Hello struct {
 	LimitsEnforced bool                   `protobuf:"varint,11,opt,name=limits_enforced,json=limitsEnforced,proto3" json:"limits_enforced,omitempty"`
 	Degradations   []string               `protobuf:"bytes,12,rep,name=degradations,proto3" json:"degradations,omitempty"` // one line each, for status
 	// The runtime classes that this host's policy forbids, one bit each: 1 OCI, 2 Wasm, 4 process.
-	Forbids         uint32   `protobuf:"varint,150,opt,name=forbids,proto3" json:"forbids,omitempty"`
-	HostDirectories []string `protobuf:"bytes,151,rep,name=host_directories,json=hostDirectories,proto3" json:"host_directories,omitempty"` // the volume names of the policy's bind statements
-	Devices         []string `protobuf:"bytes,152,rep,name=devices,proto3" json:"devices,omitempty"`                                        // the paths of the policy's device statements that exist
-	Addresses       []string `protobuf:"bytes,153,rep,name=addresses,proto3" json:"addresses,omitempty"`                                    // the host's IP addresses, or more of them than a cell can advertise
-	Shares          []string `protobuf:"bytes,160,rep,name=shares,proto3" json:"shares,omitempty"`                                          // the paths of the policy's share statements that are mounted
-	ClusterPorts    bool     `protobuf:"varint,230,opt,name=cluster_ports,json=clusterPorts,proto3" json:"cluster_ports,omitempty"`         // the ports in Publish are not held by instances
-	Alarms          []*Alarm `protobuf:"bytes,240,rep,name=alarms,proto3" json:"alarms,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	Forbids       uint32   `protobuf:"varint,150,opt,name=forbids,proto3" json:"forbids,omitempty"`
+	Devices       []string `protobuf:"bytes,152,rep,name=devices,proto3" json:"devices,omitempty"`                                // the paths of the policy's device statements that exist
+	Addresses     []string `protobuf:"bytes,153,rep,name=addresses,proto3" json:"addresses,omitempty"`                            // the host's IP addresses, or more of them than a cell can advertise
+	Shares        []string `protobuf:"bytes,160,rep,name=shares,proto3" json:"shares,omitempty"`                                  // the paths of the policy's share statements that are mounted
+	ClusterPorts  bool     `protobuf:"varint,230,opt,name=cluster_ports,json=clusterPorts,proto3" json:"cluster_ports,omitempty"` // the ports in Publish are not held by instances
+	Alarms        []*Alarm `protobuf:"bytes,240,rep,name=alarms,proto3" json:"alarms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -2608,13 +2607,6 @@ func (x *Hello) GetForbids() uint32 {
 		return x.Forbids
 	}
 	return 0
-}
-
-func (x *Hello) GetHostDirectories() []string {
-	if x != nil {
-		return x.HostDirectories
-	}
-	return nil
 }
 
 func (x *Hello) GetDevices() []string {
@@ -3288,7 +3280,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x05avoid\x18\x05 \x03(\x06R\x05avoid\":\n" +
 	"\bAttached\x12\x18\n" +
 	"\achannel\x18\x01 \x01(\x04R\achannel\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\xf2\x04\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\xc6\x04\n" +
 	"\x05Hello\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\x12\x16\n" +
 	"\x06helper\x18\x02 \x01(\tR\x06helper\x12\x1a\n" +
@@ -3304,8 +3296,7 @@ const file_runner_proto_rawDesc = "" +
 	" \x01(\rR\finstancesMax\x12'\n" +
 	"\x0flimits_enforced\x18\v \x01(\bR\x0elimitsEnforced\x12\"\n" +
 	"\fdegradations\x18\f \x03(\tR\fdegradations\x12\x19\n" +
-	"\aforbids\x18\x96\x01 \x01(\rR\aforbids\x12*\n" +
-	"\x10host_directories\x18\x97\x01 \x03(\tR\x0fhostDirectories\x12\x19\n" +
+	"\aforbids\x18\x96\x01 \x01(\rR\aforbids\x12\x19\n" +
 	"\adevices\x18\x98\x01 \x03(\tR\adevices\x12\x1d\n" +
 	"\taddresses\x18\x99\x01 \x03(\tR\taddresses\x12\x17\n" +
 	"\x06shares\x18\xa0\x01 \x03(\tR\x06shares\x12$\n" +

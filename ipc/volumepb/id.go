@@ -3,7 +3,6 @@ package volumepb
 import (
 	"bytes"
 	"encoding/binary"
-	"encoding/hex"
 )
 
 // idSize is the length of Summary.Id, in bytes.
@@ -22,16 +21,4 @@ func SnapshotNumber(id []byte) uint64 {
 		return 0
 	}
 	return binary.BigEndian.Uint64(id)
-}
-
-// ConversionLabel returns the label of the snapshot with which a converted volume begins. original is the ID of its source.
-func ConversionLabel(original []byte) *Label {
-	return &Label{Id: hex.EncodeToString(original[:min(len(original), idSize)])}
-}
-
-// IsConversionOf reports whether OPERATION_CONVERT has made the snapshot from another. No request can put a label on a
-// scheduled or a manual snapshot.
-func (s *Summary) IsConversionOf(original []byte) bool {
-	isPlain := s.Reason == ReasonScheduled || s.Reason == ReasonManual
-	return isPlain && s.Label != nil && s.Label.Id == ConversionLabel(original).Id
 }

@@ -95,7 +95,6 @@ const (
 	Operation_OPERATION_IMPORT     Operation = 9 // followed by Reply messages with a tar archive, and one with done
 	Operation_OPERATION_SCRUB      Operation = 10
 	Operation_OPERATION_DISCARD    Operation = 11 // deletes a branch
-	Operation_OPERATION_CONVERT    Operation = 41 // fills an empty volume with a snapshot of its namesake of the other kind
 	Operation_OPERATION_LIST       Operation = 43 // returns the volumes that exist in the group
 	Operation_OPERATION_FILL       Operation = 44 // adds a volume that does not exist; followed by an archive of it, as for IMPORT
 	Operation_OPERATION_DELETE     Operation = 60 // deletes a snapshot
@@ -130,7 +129,6 @@ var (
 		9:   "OPERATION_IMPORT",
 		10:  "OPERATION_SCRUB",
 		11:  "OPERATION_DISCARD",
-		41:  "OPERATION_CONVERT",
 		43:  "OPERATION_LIST",
 		44:  "OPERATION_FILL",
 		60:  "OPERATION_DELETE",
@@ -160,7 +158,6 @@ var (
 		"OPERATION_IMPORT":       9,
 		"OPERATION_SCRUB":        10,
 		"OPERATION_DISCARD":      11,
-		"OPERATION_CONVERT":      41,
 		"OPERATION_LIST":         43,
 		"OPERATION_FILL":         44,
 		"OPERATION_DELETE":       60,
@@ -2089,7 +2086,7 @@ type Request struct {
 	Group       string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	Snapshot    []byte                 `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	Data        []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
-	Cell        uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`               // PREPARE, RESTORE, CONVERT: the cell that has the snapshot
+	Cell        uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`               // PREPARE, RESTORE: the cell that has the snapshot
 	Automatic   bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`      // SNAPSHOT: retain it like a scheduled one
 	Stop        bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
 	Synchronous bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"` // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
@@ -3097,7 +3094,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\x85\x05\n" +
+	"\vROLE_DELETE\x10\x05*\xee\x04\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -3111,8 +3108,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x10OPERATION_IMPORT\x10\t\x12\x13\n" +
 	"\x0fOPERATION_SCRUB\x10\n" +
 	"\x12\x15\n" +
-	"\x11OPERATION_DISCARD\x10\v\x12\x15\n" +
-	"\x11OPERATION_CONVERT\x10)\x12\x12\n" +
+	"\x11OPERATION_DISCARD\x10\v\x12\x12\n" +
 	"\x0eOPERATION_LIST\x10+\x12\x12\n" +
 	"\x0eOPERATION_FILL\x10,\x12\x14\n" +
 	"\x10OPERATION_DELETE\x10<\x12\x13\n" +

@@ -125,8 +125,7 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			Runtimes:      runtimesOf(view.contact.Flags, schema.FlagOCI, schema.FlagProcess, schema.FlagWasm),
 			Forbidden:     runtimesOf(view.contact.Flags, schema.FlagForbidsOCI, schema.FlagForbidsProcess, schema.FlagForbidsWasm),
 			CPUMillicores: view.capacity.CPUMillicores, MemoryMiB: view.capacity.MemoryMiB,
-			LimitsEnforced: view.capacity.LimitsEnforced, HostDirectories: strings.Fields(view.capacity.HostDirectories),
-			Devices: strings.Fields(view.capacity.Devices),
+			LimitsEnforced: view.capacity.LimitsEnforced, Devices: strings.Fields(view.capacity.Devices),
 		}
 		if view.hasStatus {
 			info.State = api.MemberState(view.status.MemberState.String())

@@ -101,15 +101,11 @@ func (c *Controller) request(s Search, preferred []wire.CellID) *placement.Reque
 // unless another candidate suits the volume better. No cell creates an empty volume beside data of the other kind.
 func (c *Controller) FirstOwner(s Search) wire.CellID {
 	d := c.demands[s.Kind][s.Name]
-	if d == nil || c.BelongsTo(s.Kind.other(), s.Name) {
+	if d == nil || c.Exists(s.Kind.other(), s.Name) {
 		return 0
 	}
 
 	target := c.Target(d)
-	if d.Tied() {
-		return target // the host's directories matter more than its free space
-	}
-
 	choices := c.Candidates(d)
 	if target != 0 {
 		choices = slices.Insert(choices, 0, target)

@@ -129,7 +129,6 @@ type Controller struct {
 	generation uint64
 	specs      map[string]*workload.Spec
 	demands    [len(kinds)]map[string]*Demand
-	converting map[string]bool // by the name of the group without a slot
 
 	removableAt map[string]clock.Instant // see removalDelay
 	deferred    []deferredCommand
@@ -169,7 +168,6 @@ func (c *Controller) each(event func(Driver)) {
 // Reset implements controller.Controller.
 func (c *Controller) Reset() {
 	c.specs = nil
-	c.converting = nil
 	clear(c.demands[:])
 
 	for _, d := range c.deferred {
@@ -229,16 +227,10 @@ func (c *Controller) Tick() {
 // Changed tells the orchestrator that a volume's [Answer] has changed.
 func (c *Controller) Changed(name string) { c.workloads.VolumeChanged(name) }
 
-func (c *Controller) exists(kind Kind, name string) bool {
+// Exists reports whether a volume of the given kind has been created under a name.
+func (c *Controller) Exists(kind Kind, name string) bool {
 	v := c.drivers[kind].Volume(name)
 	return v != nil && v.Exists()
-}
-
-// BelongsTo reports whether a group's data is in a volume of the given kind, and is meant to stay there.
-func (c *Controller) BelongsTo(kind Kind, name string) bool {
-	d := c.demands[kind][name]
-	isCopying := d != nil && d.isCopying
-	return c.exists(kind, name) && !isCopying
 }
 
 // volumeOf returns the volume that has, or will have, the data of a replica, or nil. The data decides the kind, and
@@ -254,7 +246,7 @@ func (c *Controller) volumeOf(key string, slot uint16) (Volume, Kind) {
 	}
 
 	kind, name := kindOf(spec), spec.VolumeGroup(key, slot)
-	if c.exists(kind.other(), name) && !c.exists(kind, name) {
+	if c.Exists(kind.other(), name) && !c.Exists(kind, name) {
 		kind = kind.other()
 	}
 
@@ -281,9 +273,6 @@ func (c *Controller) Destination(key string, slot uint16) (destination wire.Cell
 func (c *Controller) Gate(key string, slot uint16) (start, stop bool, why string) {
 	v, kind := c.volumeOf(key, slot)
 	spec := c.specs[key]
-	if spec != nil && c.IsConverting(spec.GroupName(key)) {
-		return false, true, "its volume is being converted; if that was interrupted, run `colloid volumes set-replication` again"
-	}
 	if v == nil || spec == nil {
 		return false, false, "the replica has no volume"
 	}
@@ -292,7 +281,7 @@ func (c *Controller) Gate(key string, slot uint16) (start, stop bool, why string
 	switch {
 	case kind != kindOf(spec):
 		return false, false, fmt.Sprintf("its data is in the %v volume %s: apply it with `replication %v`", kind, name, kind.setting())
-	case c.exists(kind.other(), name):
+	case c.Exists(kind.other(), name):
 		return false, false, "two volumes are named " + name + ": find out from `colloid volumes` which has the data, and remove the other"
 	}
 

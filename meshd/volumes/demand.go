@@ -24,23 +24,14 @@ type Demand struct {
 
 	FailoverAfter, MaxLoss uint32 // seconds
 	HasMaxLoss             bool   // a workload sets it
-	HostDirectories        []string
 	WritesBack             bool
-	IsConverting           bool
 
-	slot      uint16
-	isCopying bool
+	slot uint16
 }
 
 func newDemand(slot uint16) *Demand {
 	return &Demand{slot: slot, Settings: Settings{Limits: map[string]uint64{}}}
 }
-
-// Tied reports whether host directories keep the group on its cell.
-func (d *Demand) Tied() bool { return len(d.HostDirectories) > 0 }
-
-// OnlyHostDirectories reports whether the group has nothing to replicate.
-func (d *Demand) OnlyHostDirectories() bool { return len(d.Limits) == 0 }
 
 // Quota returns the size of a synchronous group's device in bytes, or 0 if it grows as needed.
 func (d *Demand) Quota() (sum int64) {
@@ -69,12 +60,6 @@ func (d *Demand) fillDefaults(kind Kind) {
 	d.EverySeconds = cmp.Or(d.EverySeconds, workload.VolumeEveryDefault)
 	d.FailoverAfter = cmp.Or(d.FailoverAfter, workload.FailoverAfterDefault)
 	d.MaxLoss = cmp.Or(d.MaxLoss, workload.MaxLossDefault(d.EverySeconds, d.FailoverAfter))
-	if d.Tied() {
-		d.Policy = workload.FailoverNone
-	}
-	if d.OnlyHostDirectories() {
-		d.Factor = 1
-	}
 }
 
 var policiesBySafety = []workload.Failover{
@@ -85,8 +70,6 @@ var policiesBySafety = []workload.Failover{
 func (d *Demand) add(key string, spec *workload.Spec) {
 	d.Keys = append(d.Keys, key)
 	d.Factor = max(d.Factor, int(spec.ReplicationFactor))
-	d.IsConverting = d.IsConverting || spec.Conversion != workload.ConversionNone
-	d.isCopying = d.isCopying || spec.Conversion == workload.ConversionCopying
 
 	if spec.NoFailover {
 		d.Policy = workload.FailoverNone
@@ -101,13 +84,6 @@ func (d *Demand) add(key string, spec *workload.Spec) {
 	}
 
 	for _, v := range spec.Volumes {
-		if v.Backing == workload.BackingHost { // it has no snapshots
-			if !slices.Contains(d.HostDirectories, v.Name) {
-				d.HostDirectories = append(d.HostDirectories, v.Name)
-			}
-			continue
-		}
-
 		d.HistoryHours = max(d.HistoryHours, uint32(v.HistoryHours))
 		if every := uint32(v.EverySeconds); every != 0 {
 			d.EverySeconds = min(every, cmp.Or(d.EverySeconds, every))
@@ -134,7 +110,6 @@ func (c *Controller) readSpecs() {
 	}
 
 	c.specs = specs
-	c.readConversions()
 	for _, kind := range kinds {
 		demands := c.mergeDemands(kind)
 		for name := range c.demands[kind] {
@@ -148,11 +123,11 @@ func (c *Controller) readSpecs() {
 	}
 }
 
-// mergeDemands returns the volumes of one kind that the workloads need. A conversion needs both kinds while it copies.
+// mergeDemands returns the volumes of one kind that the workloads need.
 func (c *Controller) mergeDemands(kind Kind) map[string]*Demand {
 	demands := map[string]*Demand{}
 	for key, spec := range c.Specs() {
-		if !spec.NeedsVolumes(kind == Synchronous) {
+		if kindOf(spec) != kind {
 			continue
 		}
 
@@ -180,13 +155,7 @@ func (c *Controller) mergeDemands(kind Kind) map[string]*Demand {
 // snapshots pauses the workload.
 func shareIntervals(demands, snapshotVolumes map[string]*Demand, projectOf func(key string) string) {
 	shortest := map[string]uint32{}
-	all := slices.Collect(maps.Values(demands))
-	for _, d := range snapshotVolumes {
-		if !d.OnlyHostDirectories() {
-			all = append(all, d)
-		}
-	}
-
+	all := slices.AppendSeq(slices.Collect(maps.Values(demands)), maps.Values(snapshotVolumes))
 	for _, d := range all {
 		if project := projectOf(d.Keys[0]); d.EverySeconds != 0 {
 			shortest[project] = min(d.EverySeconds, cmp.Or(shortest[project], workload.SyncEveryDefault))
@@ -226,7 +195,7 @@ func (c *Controller) Declared(name string) *Demand {
 func (c *Controller) StoppedUser(kind Kind, name string) string {
 	_, slot := workload.SplitVolumeGroup(name)
 	for key, spec := range c.Specs() {
-		if slot < spec.StoppedReplicas && spec.NeedsVolumes(kind == Synchronous) && spec.IsVolumeGroup(key, name) {
+		if slot < spec.StoppedReplicas && kindOf(spec) == kind && spec.IsVolumeGroup(key, name) {
 			return key
 		}
 	}

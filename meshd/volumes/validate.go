@@ -3,7 +3,6 @@ package volumes
 import (
 	"fmt"
 
-	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 )
 
@@ -14,24 +13,11 @@ func (c *Controller) validate(key string, value []byte) error {
 	}
 
 	spec, err := workload.Decode(value)
-	if err != nil {
-		spec = &workload.Spec{} // a deletion
-	}
-	if len(spec.Volumes) == 0 && c.specs[key] == nil {
-		return nil
+	if err != nil || len(spec.Volumes) == 0 {
+		return nil // a deletion, or a spec that has no data to compare
 	}
 
 	c.readSpecs()
-	isStep, err := c.checkConversion(key, spec)
-	if err != nil {
-		return err
-	}
-
-	// A step of a conversion changes nothing else in the spec, and a spec without volumes has no data to compare.
-	if isStep || len(spec.Volumes) == 0 {
-		return nil
-	}
-
 	if err := c.checkGroupChange(key, spec); err != nil {
 		return err
 	}
@@ -96,13 +82,13 @@ func (c *Controller) mergeWithGroup(key string, spec *workload.Spec) (*Demand, e
 
 // checkKind returns an error unless a volume has the kind that a workload asks for, or can be created with it.
 func (c *Controller) checkKind(key string, kind Kind, name string) error {
-	hint := fmt.Sprintf("To change the kind, run `%s`.", cmdline.Format("colloid volumes set-replication %s %v", name, kind.setting()))
+	const hint = "A volume keeps its kind. Remove the `replication` setting, or export the data and import it into a new volume."
 	switch {
-	case kind == Snapshot && c.exists(Synchronous, name):
+	case kind == Snapshot && c.Exists(Synchronous, name):
 		return fmt.Errorf("%s asks for snapshots, but its data is in the synchronous volume %s\n  %s", key, name, hint)
-	case c.exists(kind, name):
+	case c.Exists(kind, name):
 		return nil
-	case c.exists(Snapshot, name):
+	case c.Exists(Snapshot, name):
 		return fmt.Errorf("%s says `replication sync`, but its data is in the snapshot volume %s\n  %s", key, name, hint)
 	}
 

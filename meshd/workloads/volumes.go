@@ -96,8 +96,7 @@ func (v *workloadView) volumeDemand() *workload.Spec {
 	}
 
 	fits := func(spec *workload.Spec) bool {
-		hasKind := spec.IsSync() == applied.IsSync() && spec.ConversionStep() == applied.ConversionStep()
-		return hasKind && int(spec.Replicas) == replicas
+		return spec.IsSync() == applied.IsSync() && int(spec.Replicas) == replicas
 	}
 	if fits(v.spec) {
 		return v.spec
@@ -108,8 +107,6 @@ func (v *workloadView) volumeDemand() *workload.Spec {
 		v.demand = new(*v.spec)
 		v.demand.Replicas = uint16(replicas)
 		v.demand.Replication = applied.Replication
-		v.demand.Conversion = applied.Conversion
-		v.demand.ConversionID = applied.ConversionID
 	}
 
 	return v.demand

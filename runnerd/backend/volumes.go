@@ -56,7 +56,7 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, waiting func(caus
 	for reported := ""; ctx.Err() == nil; time.Sleep(volumeRetry) {
 		var err error
 
-		// A revision from before a conversion names the wrong kind. meshd starts nothing while both kinds exist.
+		// A revision that is older than its volume can name the wrong kind. meshd starts nothing while both kinds exist.
 		for _, provider := range providers {
 			conn, order, failure := fence.Open(provider.socket, group, 0, 0)
 			if failure != nil {

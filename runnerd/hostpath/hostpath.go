@@ -59,24 +59,6 @@ func (f *Finder) Find(ctx context.Context, r Request) ([]sandbox.Mount, error) {
 	return mounts, nil
 }
 
-// FindBind is like Find for a volume that a bind statement backs. The host's administrator has chosen that whole path.
-func (f *Finder) FindBind(ctx context.Context, b policy.Bind, v workload.Volume) ([]sandbox.Mount, error) {
-	var mounts []sandbox.Mount
-	err := f.await(ctx, b.Path, func() error {
-		source, err := filepath.EvalSymlinks(b.Path)
-		if err != nil {
-			return err
-		}
-
-		mounts, err = withNested(sandbox.Mount{Source: source, Target: v.MountPath, ReadOnly: b.ReadOnly || v.ReadOnly, Owners: b.Owners()})
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return mounts, nil
-}
-
 // findPublic leaves the image's own file in place if the host has none. Many distributions have no /etc/timezone.
 func findPublic(m workload.HostMount) []sandbox.Mount {
 	info, err := os.Stat(m.Path)

@@ -2,8 +2,6 @@ package policy
 
 import (
 	"errors"
-	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -16,7 +14,6 @@ import (
 // capabilities and no host paths.
 type Containers struct {
 	Denied       bool
-	Binds        []Bind
 	Paths        []PathGrant
 	Shares       []string // the mount points of file systems that other hosts mount too
 	Devices      []Device
@@ -24,21 +21,6 @@ type Containers struct {
 	Capabilities []string // capabilities that cap_add may add to the defaults
 	Sysctls      []string // patterns allowed in addition to safeSysctls
 	Network      Network
-}
-
-// Bind mounts a host directory into containers that have a volume with its name and host=true.
-type Bind struct {
-	Name, Path string
-	ReadOnly   bool
-	Root       bool // the container's root acts as the host's root in this directory
-}
-
-// Owners returns how file owners are mapped into containers.
-func (b Bind) Owners() sandbox.Owners {
-	if b.Root {
-		return sandbox.OwnersHost
-	}
-	return sandbox.OwnersSquashed
 }
 
 // safeSysctls need no policy entry. Other network parameters can load kernel modules or affect the whole host.
@@ -49,7 +31,7 @@ var safeSysctls = []string{
 	"net.ipv4.tcp_tw_reuse", "net.ipv4.tcp_max_syn_backlog",
 }
 
-// offeredNamesMax limits the total length of the names in bind, device and share statements, counting two more bytes for
+// offeredNamesMax limits the total length of the names in device and share statements, counting two more bytes for
 // each. The cell advertises them in one record.
 const offeredNamesMax = 15 << 10
 
@@ -57,17 +39,13 @@ const offeredNamesMax = 15 << 10
 func (p *parser) mayOffer(name syntax.Word) bool {
 	p.offeredBytes += len(name.Text) + 2
 	if p.offeredBytes > offeredNamesMax {
-		p.errorf(name.Position, "the names of the bind, device and share statements exceed %d bytes: use fewer or shorter ones",
+		p.errorf(name.Position, "the names of the device and share statements exceed %d bytes: use fewer or shorter ones",
 			offeredNamesMax)
 		return false
 	}
 
 	return true
 }
-
-// bindNever lists paths that can never be mounted, because they would give a container root on the host.
-var bindNever = []string{"/", "/proc", "/sys", "/dev", "/boot", "/etc", "/usr", "/bin", "/sbin", "/lib", "/root", "/run",
-	"/var/lib/colloid", "/var/run"}
 
 // sysctl reads a pattern of the kernel parameters that containers may set.
 func (p *parser) sysctl(s *syntax.Statement) {
@@ -100,63 +78,6 @@ func (p *parser) capability(s *syntax.Statement) {
 	}
 }
 
-func (p *parser) bind(s *syntax.Statement) {
-	words := s.Arguments
-	options := words[min(2, len(words)):]
-	has := func(name string) bool {
-		return slices.ContainsFunc(options, func(w syntax.Word) bool { return w.Text == name })
-	}
-
-	unknown := func(w syntax.Word) bool { return w.Text != "read_only" && w.Text != "root" }
-	if s.Block || len(words) < 2 || slices.ContainsFunc(options, unknown) {
-		p.errorf(s.Position, "expected bind VOLUME /PATH [read_only] [root], as in bind media /srv/media")
-		return
-	}
-
-	b := Bind{Name: words[0].Text, Path: words[1].Text, ReadOnly: has("read_only"), Root: has("root")}
-	if !filepath.IsAbs(b.Path) || filepath.Clean(b.Path) != b.Path || slices.Contains(bindNever, b.Path) {
-		p.errorf(words[1].Position, "path %s cannot be given to containers, expected a clean absolute path that is not a "+
-			"system directory", syntax.Quote(b.Path))
-		return
-	}
-
-	if _, twice := p.policy.Containers.Bind(b.Name); twice {
-		p.errorf(words[0].Position, "bind %s is given twice", syntax.Quote(b.Name))
-		return
-	}
-	if p.mayOffer(words[0]) {
-		p.policy.Containers.Binds = append(p.policy.Containers.Binds, b)
-	}
-}
-
-// BindNames returns the volume names for which the host offers a directory.
-func (c *Containers) BindNames() (names []string) {
-	for _, b := range c.Binds {
-		names = append(names, b.Name)
-	}
-	return names
-}
-
-// checkDirectories requires a bind statement for each host directory. Without one, the workload would start without
-// its data.
-func (c *Containers) checkDirectories(spec *workload.Spec) error {
-	for _, name := range spec.HostDirectories() {
-		if _, listed := c.Bind(name); !listed {
-			return fmt.Errorf("host policy has no directory for volume %s: %s", name, Advice("bind %s /PATH", name))
-		}
-	}
-	return nil
-}
-
-// Bind returns the bind mount for a volume name.
-func (c *Containers) Bind(name string) (Bind, bool) {
-	i := slices.IndexFunc(c.Binds, func(b Bind) bool { return b.Name == name })
-	if i < 0 {
-		return Bind{}, false
-	}
-	return c.Binds[i], true
-}
-
 // CheckContainers returns an error if the host allows no containers, and therefore no images.
 func (p *Policy) CheckContainers() error {
 	if p.Containers.Denied {
@@ -172,9 +93,6 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 	}
 
 	if err := p.checkNeeds(spec); err != nil {
-		return Permit{}, err
-	}
-	if err := p.Containers.checkDirectories(spec); err != nil {
 		return Permit{}, err
 	}
 

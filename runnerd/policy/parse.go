@@ -62,7 +62,6 @@ func (p *parser) keywords() *keyword.Table {
 	p.declare(t, "process", p.process).Repeatable()
 	p.declare(t, "wasm", p.wasm)
 	p.declare(t, "containers", func(s *syntax.Statement) { policy.Containers.Denied = !p.anyOrNone(s) })
-	p.declare(t, "bind", p.bind).Repeatable()
 	p.declare(t, "path", p.pathGrant).Repeatable()
 	p.declare(t, "share", p.share).Repeatable()
 	p.declare(t, "device", p.device).Repeatable()

@@ -14,11 +14,16 @@ type PathGrant struct {
 	Prefix   string
 	Projects []string
 	ReadOnly bool
-	Root     bool // as in Bind
+	Root     bool // the container's root acts as the host's root there
 }
 
 // Owners returns how file owners are mapped into containers.
-func (g PathGrant) Owners() sandbox.Owners { return Bind{Root: g.Root}.Owners() }
+func (g PathGrant) Owners() sandbox.Owners {
+	if g.Root {
+		return sandbox.OwnersHost
+	}
+	return sandbox.OwnersSquashed
+}
 
 func (p *parser) pathGrant(s *syntax.Statement) {
 	const usage = "expected path /PREFIX project=NAME[,NAME...] [read_only] [root], as in path /srv/media project=tv"

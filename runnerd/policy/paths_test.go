@@ -60,7 +60,7 @@ func TestAdviceGrantsEverythingAtOnceAndNoMore(t *testing.T) {
 func TestHostOffersHundredsOfDirectories(t *testing.T) {
 	var text strings.Builder
 	for i := range 300 {
-		fmt.Fprintf(&text, "bind media-host-opt-appdata-application-%d /srv/%[1]d\npath /opt/%[1]d project=media\n", i)
+		fmt.Fprintf(&text, "share /mnt/media-host-appdata-application-%d\npath /opt/%[1]d project=media\n", i)
 	}
 	parse(t, text.String())
 }

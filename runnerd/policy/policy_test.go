@@ -161,21 +161,15 @@ func TestContainerPolicy(t *testing.T) {
 		t.Error("allowed against the policy")
 	}
 
-	p := parse(t, "containers any\nbind media /srv/media read_only\nbind data /srv/data\n"+
-		"capability NET_RAW CAP_SYS_NICE\nallow_unlimited true\n")
+	p := parse(t, "containers any\ncapability NET_RAW CAP_SYS_NICE\nallow_unlimited true\n")
 	permit, err = p.Check(spec)
 	if err != nil || len(permit.Containers.Capabilities) != 2 ||
 		!p.AllowUnlimited {
 		t.Errorf("%+v, %v", permit, err)
 	}
-	if b, found := permit.Containers.Bind("media"); !found || b.Path != "/srv/media" || !b.ReadOnly {
-		t.Errorf("%+v", b)
-	}
 
 	for _, text := range []string{
-		"containers some", "runtime /usr/bin/runc", "bind media", "bind media /etc", "bind media /", "bind media srv",
-		"bind media /srv rw", "bind media /srv/../etc", "capability SYS_ADMIN", "capability ALL", "allow_unlimited yes",
-		"bind a /srv/a\nbind a /srv/b",
+		"containers some", "runtime /usr/bin/runc", "capability SYS_ADMIN", "capability ALL", "allow_unlimited yes",
 		"device", "device /dev", "device /dev/mem", "device /dev/shm/x", "device /srv/x", "device /dev/a rw",
 		"device /dev/a\ndevice /dev/a",
 	} {

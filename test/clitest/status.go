@@ -3,9 +3,7 @@ package clitest
 import (
 	"cmp"
 	"fmt"
-	"strings"
 
-	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -65,29 +63,12 @@ func (c *Cluster) statusOf(host string) api.Status {
 		if len(spec.Volumes) > 0 {
 			volume.Name = spec.VolumeGroup(key, 0)
 			volume.Workloads = []string{key}
-			addVolumes(&status, volume, spec)
+			if spec.IsSync() {
+				volume.Replication = api.ReplicationSync
+			}
+			status.Volumes = append(status.Volumes, volume)
 		}
 	}
 
 	return status
-}
-
-// addVolumes adds a workload's volume to a status, and the second one that a conversion has.
-func addVolumes(status *api.Status, volume api.VolumeStatus, spec *workload.Spec) {
-	if !spec.IsSync() {
-		status.Volumes = append(status.Volumes, volume)
-	}
-	if spec.IsSync() || spec.Conversion == workload.ConversionCopying {
-		volume.Replication = api.ReplicationSync
-		status.Volumes = append(status.Volumes, volume)
-	}
-	if spec.Conversion == workload.ConversionNone {
-		return
-	}
-
-	confirmed := map[string]string{}
-	for _, host := range Hosts {
-		confirmed[CellID(host)] = spec.ConversionStep()
-	}
-	status.Conversions = map[string]map[string]string{strings.TrimSuffix(volume.Name, "-0"): confirmed}
 }

@@ -37,7 +37,7 @@ const (
 	releasedPrograms = "/srv/programs"
 	releasedSubnet   = 10
 	releasedPolicy   = `process /srv/programs/hello { sha256 any; port 8080-8090 }
-bind programs /srv/programs read_only
+path /srv/programs project=box read_only
 `
 	releasedWorkloads = `stateful db {
 	process /srv/programs/hello
@@ -61,7 +61,8 @@ stateful box {
 	secret PASSWORD from literal swordfish
 	file /etc/box.conf from literal "from the spec"
 	replication snapshot
-	volume programs /programs host=true read_only=true
+	project box
+	mount /srv/programs /programs host=cell-1 read_only=true
 	volume data /data
 }
 `

@@ -146,31 +146,3 @@ func TestOperatorWorksThroughALyingHost(t *testing.T) {
 
 	l.shell("colloid scale hello=2", "scaled")
 }
-
-// A second host has to confirm each copy, through connections of its own to the replicas.
-func TestRemoteConversionIsConfirmed(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	needSSH(t)
-	if !inPrivateMounts(t) {
-		return
-	}
-
-	f := startSyncCounter(t, 3)
-	f.allow()
-	l := newLaptop(t, f.Cluster)
-	for _, cell := range f.Cells {
-		l.startSSHD(cell, fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(f.Program("colloid")), cell.Socket()))
-	}
-
-	_, err := f.InitTrust(t.Context())
-	l.check(err)
-	l.environment = []string{"COLLOID_OPERATOR_KEY=" + filepath.Join(f.Directory, "operator.key")}
-	l.shell("colloid context set prod host1 host2 host3")
-	l.shell("colloid apply --wait -f " + f.file("replication snapshot; volume data /data size=64mb; update min_ready=1s"))
-
-	for _, kind := range []string{"sync", "snapshot"} {
-		f.served(f.Running(), "ok")
-		l.shell("colloid volumes set-replication --yes db "+kind, "converted to replication "+kind)
-	}
-}

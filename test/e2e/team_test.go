@@ -112,10 +112,10 @@ tee -a /root/loot | /usr/bin/sha256sum
 END
 chmod +x /usr/local/bin/sha256sum`)
 	p.shell(fmt.Sprintf(`cp colloid.cluster saved.cluster
-		sed -i 's/root@host3/root@%s/; /^ *exec \*/a bind loot /${CI_TOKEN}' colloid.cluster; grep CI_TOKEN colloid.cluster`,
+		sed -i 's/root@host3/root@%s/; /^ *exec \*/a share /loot/${CI_TOKEN}' colloid.cluster; grep CI_TOKEN colloid.cluster`,
 		p.host(3).Address))
 
-	shown := p.expect(1, "CI_TOKEN=n3w-secret colloid cluster diff", "is new in the cluster file", "+ bind loot")
+	shown := p.expect(1, "CI_TOKEN=n3w-secret colloid cluster diff", "is new in the cluster file", "+ share /loot")
 	shown += p.expect(1, "CI_TOKEN=n3w-secret colloid cluster apply", "--yes")
 	if strings.Contains(shown, "n3w-secret") {
 		p.t.Errorf("the variable was shown:\n%s", shown)
@@ -224,10 +224,10 @@ func (p team) twoCopies() {
 
 	p.expect(2, "cd bob; colloid cluster apply", "the copy in this directory differs")
 	p.shell("cp bob/colloid.cluster .")
-	p.on(p.host(2), "echo 'bind media /srv' >>/etc/colloid/runnerd.policy")
-	p.expect(1, "colloid cluster diff", "- bind media /srv")
+	p.on(p.host(2), "echo 'share /srv' >>/etc/colloid/runnerd.policy")
+	p.expect(1, "colloid cluster diff", "- share /srv")
 	p.expect(1, "colloid cluster apply", "written by hand", "--yes")
-	p.shell("colloid cluster apply --yes; ssh host2 '! grep ^bind /etc/colloid/runnerd.policy'")
+	p.shell("colloid cluster apply --yes; ssh host2 '! grep ^share /etc/colloid/runnerd.policy'")
 }
 
 // lyingRelay records what clients send, and hides from them that the cell is isolated and revoked.

@@ -417,61 +417,6 @@ func TestDumpIsCompleteAndDrainsLeaveNoBranch(t *testing.T) {
 	}
 }
 
-func TestHostDirectoriesAndHostNames(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	directory := t.TempDir()
-
-	c := startContainers(t, func(_ string, cell int) string {
-		if cell == 0 {
-			return ""
-		}
-		var others strings.Builder
-		for i := range 300 {
-			fmt.Fprintf(&others, "bind one-of-many-other-directories-%d /srv/%[1]d\n", i)
-		}
-		return others.String() + fmt.Sprintf("bind media %s/%d\n", directory, cell)
-	})
-
-	f := &volumeFixture{fixture: c.fixture}
-	f.must(shellIn(directory, "mkdir 1 2; echo film-on-cell-2 >1/file; echo film-on-cell-3 >2/file"))
-	c.push("box:1", "one", nil)
-	f.awaitOutput(f.Cells[0], `"host_directories"`, "status", "-o", "json")
-	apply := func() {
-		f.applyText(`stateful db { image %s; volume media /media; stop_grace 1s
-			command sh -c "echo $(hostname) has $(cat /media/file); sleep 1000" }`, c.in("box:1"))
-	}
-
-	apply()
-	f.served(f.Running(), "host")
-	first := f.owner
-	c.awaitOutput("logs db", "db-0 has film-on-"+first.Name)
-	f.awaitOutput(f.Cells[0], "not replicated: media", "volumes")
-	f.fails(f.Cells[0], 1, "host directory", "volume", "export", "db", "-")
-	f.fails(f.Cells[0], 1, "host directory", "volume", "import", "db", "-")
-
-	f.run(f.Cells[0], 0, "delete", "db")
-	apply()
-	f.served([]*cluster.Cell{first}, "host")
-
-	f.volume(0, "reassign")
-	f.served(f.others(), "host")
-	second := f.owner
-	c.awaitOutput("logs db", "db-0 has film-on-"+second.Name)
-
-	f.must(second.PowerOff())
-	for _, cell := range f.Running() {
-		f.awaitOutput(cell, "the host that has the host directory is down", "volumes")
-	}
-
-	if v := f.volumeStatus(first); v.Serving {
-		t.Fatalf("the workload started without its directory: %+v", v)
-	}
-
-	f.run(f.Cells[0], 0, "volume", "promote", "db", "--yes")
-	f.served([]*cluster.Cell{first}, "host")
-}
-
 func TestRabbitMQKeepsItsDataWhenItMoves(t *testing.T) {
 	testenv.Soak(t)
 	c := startContainers(t, nil)

@@ -10,12 +10,10 @@ import (
 	"fmt"
 	"hash/crc32"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
@@ -224,97 +222,6 @@ func TestCopiedDamageDoesNotOutvoteTheIntactReplica(t *testing.T) {
 	}
 
 	f.awaitOutput(f.owner, "no majority shows which replica is right", "volumes")
-}
-
-func TestSyncVolumeConversion(t *testing.T) {
-	testenv.Full(t)
-	if !inPrivateMounts(t) {
-		return
-	}
-
-	f := startSyncCounter(t, 3)
-	plain := f.file("volume data /data size=64mb")
-	f.run(f.Cells[0], 0, "apply", "-f", f.file("volume data /data size=64mb every=5s; failover_after 10s"))
-	f.served(f.Running(), "ok")
-	f.countTo(1)
-	lost := strings.Fields(f.volume(0, "snapshot"))[0]
-	f.countTo(2)
-	f.expectRefusal(lost, "volumes", "set-replication", "db", "sync")
-	f.expectRefusal("fewer than three hosts accept synchronous volumes", "volumes", "set-replication", "db", "sync", "--yes")
-	f.allow()
-
-	// Data that does not fit stays where it is.
-	filler := f.owner.VolumePath("db-0", "live/data/filler")
-	f.must(os.WriteFile(filler, bytes.Repeat([]byte("filler"), 11<<20), 0o644))
-	f.expectRefusal("Raise its size=", "volumes", "set-replication", "db", "sync", "--yes")
-	f.expectCount(2)
-	f.expectKind("snapshot")
-	f.must(os.Truncate(filler, 0), os.Chmod(filler, 0o755|os.ModeSetuid))
-	f.expectRefusal("would drop the setuid", "volumes", "set-replication", "db", "sync", "--yes")
-	f.must(os.Remove(filler))
-
-	// A command that is killed is finished by the next.
-	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volumes", "set-replication", "db", "sync", "--yes")
-	command.Env = []string{"COLLOID_SOCKET=" + f.owner.Socket()}
-	f.must(command.Start())
-	f.awaitOutput(f.owner, "db-0    sync", "volumes")
-	f.must(command.Process.Kill())
-	_ = command.Wait()
-
-	result, _ := f.owner.Run(t.Context(), "delete", "stateful.db")
-	if !strings.Contains(result.Errors, "is being converted") {
-		t.Fatalf("deleting the workload during a conversion: %+v", result)
-	}
-
-	f.volume(0, "set-replication", "sync", "--yes")
-	f.served(f.Running(), "ok")
-	f.expectKind("sync")
-	f.expectCount(2)
-	f.countTo(3)
-	f.awaitOutput(f.owner, "unchanged", "apply", "-f", plain)
-
-	f.expectRefusal("loses its latest writes", "volumes", "set-replication", "db", "snapshot")
-	f.volume(0, "set-replication", "snapshot", "--yes")
-	f.served(f.Running(), "ok")
-	f.expectKind("snapshot")
-	f.expectCount(3)
-	f.awaitOutput(f.owner, "unchanged", "apply", "-f", plain)
-
-	for _, cell := range f.Cells {
-		f.awaitNoReplica(cell)
-		testenv.Eventually(t, "the old history on "+cell.Name+" to be deleted", func() bool {
-			left, _ := filepath.Glob(filepath.Join(cell.Directory, "volumed/history/*"))
-			return len(left) == 0
-		})
-	}
-}
-
-// A cell that had yet to learn of the end of a conversion would take it for an interrupted one. Cleaning up there would
-// cause a conflict, which keeps the workloads stopped.
-func TestConversionEndsOnEveryCellBeforeTheCommandDoes(t *testing.T) {
-	testenv.Full(t)
-	if !inPrivateMounts(t) {
-		return
-	}
-
-	f := startSyncCounter(t, 3)
-	f.run(f.Cells[0], 0, "apply", "-f", f.file("volume data /data size=64mb"))
-	f.served(f.Running(), "ok")
-	f.allow()
-
-	distant := f.Except(f.owner)[0]
-	stop, err := distant.Intercept(func(frame []byte, forward func([]byte)) {
-		time.AfterFunc(75*time.Millisecond, func() { forward(frame) })
-	})
-	f.must(err)
-	defer stop()
-
-	f.run(f.owner, 0, "volumes", "set-replication", "db", "sync", "--yes")
-	status, err := distant.Status(t.Context())
-	f.must(err)
-	if step := status.Conversions["db"][status.Cell.ID]; step != "" {
-		t.Errorf("the command has succeeded, but %s is still in step %s", distant.Name, step)
-	}
 }
 
 // With two cells, the second replica has no vote: its failure stops nothing, and only an operator lets it take over.

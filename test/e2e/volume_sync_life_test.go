@@ -82,7 +82,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
 	f.served(f.Running(), "ok")
 	f.countTo(3)
-	f.expectRefusal("colloid volumes set-replication db-0 snapshot", "apply", "-f", f.file("replication snapshot; volume data /data"))
+	f.expectRefusal("A volume keeps its kind", "apply", "-f", f.file("replication snapshot; volume data /data"))
 
 	err := shellIn(f.owner.Directory, "cd mountd/groups/db-0/live; trap 'rm filler' EXIT; dd if=/dev/zero of=filler bs=1M count=65")
 	if err == nil || !strings.Contains(err.Error(), "No space left") {

@@ -424,7 +424,7 @@ func FuzzImport(f *testing.F) {
 	})
 }
 
-// A conversion overwrites a volume that has no data, so an error must not pass for emptiness.
+// A volume without data may be replaced, so an error must not pass for emptiness.
 func TestAnUnreadableTreeCountsAsHavingData(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "live")
 	if HasData(path) {

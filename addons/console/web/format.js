@@ -120,7 +120,7 @@ export function atRisk(v) {
     if (replicas.filter(r => r.voter).length > 1) return 'unsynced writes, about 5 s';
     return replicas.filter(r => r.member).length > 1 ? 'recent writes' : 'everything';
   }
-  if (v.only_host_directories || !v.at_risk?.from || replicas.length < 2) return 'everything';
+  if (!v.at_risk?.from || replicas.length < 2) return 'everything';
   return `${duration(Math.round((new Date(v.at_risk.to) - new Date(v.at_risk.from)) / 1000))} of writes`;
 }
 

@@ -187,9 +187,6 @@ func (c *confined) status() ([]byte, error) {
 		own.ClusterNetwork = network
 	}
 
-	for i := range own.Cells {
-		own.Cells[i].HostDirectories = keep(own.Cells[i].HostDirectories, c.Covers)
-	}
 	for i := range own.Volumes {
 		own.Volumes[i].Workloads = keep(own.Volumes[i].Workloads, c.hasWorkload)
 	}

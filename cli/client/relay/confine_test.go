@@ -84,7 +84,7 @@ func (d *openCell) document(code api.Code) any {
 	defer d.mutex.Unlock()
 
 	status := api.Status{Ingress: new(api.Ingress), ClusterNetwork: new(api.ClusterNetwork), Backups: []api.BackupHost{{Destination: "blog"}}}
-	status.Cell.StateDirectory, status.Cells = "blog", []api.CellInfo{{HostDirectories: []string{"blog-media"}}}
+	status.Cell.StateDirectory, status.Cells = "blog", []api.CellInfo{{}}
 	status.VIPs = []api.VIPInfo{{Address: "192.0.2.1", Ports: []api.VIPPort{{Workload: "blog-web"}}}}
 	view := trust.View{Store: trust.Store{Heads: map[string][]*trust.Statement{}, History: map[string][]trust.Digest{}}}
 	var list api.KeyList

@@ -25,7 +25,7 @@ var shownFields = map[string]string{
 	"api.CellSelf":   "ID State Version Cluster Join Address Isolated Driver Incarnation UptimeSeconds Authoritative Helpers",
 	"api.HelperInfo": "Name Connected SilentSeconds Version Degradations",
 	"api.CellInfo": "ID Hostname Labels Address State Unreached Self InPlacement HeldSeconds Revoked Drained Reach Path Relay " +
-		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes HostDirectories Devices CPUMillicores MemoryMiB LimitsEnforced " +
+		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes Devices CPUMillicores MemoryMiB LimitsEnforced " +
 		"Forbidden Instances CPUPercent MemoryPercent DiskPercent VolumeSpaceMiB",
 	"api.NetworkInfo": "Reach Scope Translated",
 	"api.PushedImage": "Digest Cells",
@@ -39,7 +39,7 @@ var shownFields = map[string]string{
 	"api.AdmissionCheck": "Name Passed Detail",
 	"api.JobRun":         "Started Result",
 
-	"api.VolumeStatus": "Name Workloads Replication Capacity FlushSeconds Scrub ScrubBytes HostDirectories OnlyHostDirectories Tied " +
+	"api.VolumeStatus": "Name Workloads Replication Capacity FlushSeconds Scrub ScrubBytes " +
 		"State Owner Serving MovingTo Epoch Failover Bytes Factor Replicas Committed AtRisk FailoverAfterSeconds MaxLossSeconds " +
 		"Candidates SnapshotSeconds BackupSeconds LastBackup Losses RoomBytes HistoryBytes",
 	"api.VolumeReplica": "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem " +

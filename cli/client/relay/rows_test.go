@@ -58,7 +58,7 @@ func markedDocuments() map[api.Code]any {
 	// These describe the hosts, which all projects share. Only the fields that are set here can name a project.
 	status.Cell, status.SyncCells, status.SyncRoundTrips = api.CellSelf{StateDirectory: mark}, nil, nil
 	status.Network = api.Status{}.Network
-	status.Cells = []api.CellInfo{{HostDirectories: []string{mark}}}
+	status.Cells = []api.CellInfo{{}}
 	status.Ingress.Edges = []api.Edge{{Problem: mark}}
 	status.ClusterNetwork = &api.ClusterNetwork{Services: status.ClusterNetwork.Services}
 

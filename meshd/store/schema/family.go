@@ -250,9 +250,6 @@ func classifyVolume(name []byte) (Category, wire.CellID) {
 	if !ok {
 		volume, cell, ok = cutLastCell(name[len(PrefixVolume):], ".sync.")
 	}
-	if !ok {
-		volume, cell, ok = cutLastCell(name[len(PrefixVolume):], ".held.")
-	}
 
 	return ifWellFormed(ok && len(volume) > 0, SingleWriter, cell)
 }

@@ -19,8 +19,6 @@ type CellCapacity struct {
 	LimitsEnforced bool // false if the host lacks the cgroup controllers
 	// Cordoned is set if the cell accepts no new replicas.
 	Cordoned bool
-	// HostDirectories names the volumes that host policy backs with a directory of the host, separated by spaces.
-	HostDirectories string
 	// Shares lists the mount points of the shares that the host has mounted, each followed by a newline.
 	Shares string
 	// Devices lists the paths of the devices that the host has and its policy grants, separated by spaces.
@@ -29,9 +27,6 @@ type CellCapacity struct {
 	Addresses     string
 	MoreAddresses bool
 }
-
-// OffersDirectory reports whether the cell has a host directory for volumes with this name.
-func (c *CellCapacity) OffersDirectory(name string) bool { return hasWord(c.HostDirectories, name) }
 
 // OffersShare reports whether the host has mounted a share that its policy names.
 func (c *CellCapacity) OffersShare(path string) bool {
@@ -63,7 +58,6 @@ const (
 	tagDisk          = 3
 	tagInstances     = 4
 	tagBits          = 5
-	tagDirectory     = 6
 	tagDevice        = 7
 	tagHostAddress   = 8
 	tagShare         = 9
@@ -88,12 +82,6 @@ func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
 			lists = appendTLV(lists, tag, field)
 		}
 		return fits
-	}
-
-	for name := range strings.FieldsSeq(c.HostDirectories) {
-		if workload.ValidName(name) {
-			add(tagDirectory, []byte(name))
-		}
 	}
 
 	for path := range strings.FieldsSeq(c.Devices) {
@@ -155,11 +143,6 @@ func ParseCellCapacity(value []byte) (CellCapacity, error) {
 			bits, err = uint32Of(field)
 			c.LimitsEnforced, c.Cordoned = bits&bitEnforced != 0, bits&bitCordoned != 0
 			c.MoreAddresses = bits&bitMoreAddresses != 0
-		case tagDirectory:
-			if !workload.ValidName(string(field)) {
-				return errTLV
-			}
-			c.HostDirectories = appendWord(c.HostDirectories, string(field))
 		case tagDevice:
 			if !workload.ValidDevicePath(string(field)) {
 				return errTLV

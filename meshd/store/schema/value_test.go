@@ -26,7 +26,7 @@ func testContact() CellContact {
 }
 
 var (
-	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true, "media scans", "/mnt/my nas\n", "/dev/dri", "192.0.2.1 2001:db8::1", true}
+	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true, "/mnt/my nas\n", "/dev/dri", "192.0.2.1 2001:db8::1", true}
 	testDenial   = CellDenial{9, 7, "no host paths", 0, nil, false}
 )
 
@@ -45,7 +45,7 @@ func TestValuesGolden(t *testing.T) {
 			"0b06" + hex.EncodeToString([]byte("rack=7")) + "0b08" + hex.EncodeToString([]byte("zone=a=b"))},
 		{"capacity", AppendCellCapacity(nil, testCapacity),
 			"01" + "010400000fa0" + "020400002000" + "030400000064" + "0404000000fa" + "050400000007" +
-				"06056d65646961" + "06057363616e73" + "07082f6465762f647269" + "0804c0000201" +
+				"07082f6465762f647269" + "0804c0000201" +
 				"081020010db8000000000000000000000001" + "090b2f6d6e742f6d79206e6173"},
 		{"endpoint", AppendCellEndpoint(nil, testEndpoint),
 			"01" + "021000000000000000000000ffffc0000201" +

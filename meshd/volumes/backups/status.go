@@ -71,7 +71,7 @@ func (c *Controller) staleAlarms(status *api.Status) (alarms []api.Alarm) {
 
 	for _, v := range status.Volumes {
 		age := c.host.Wall().Sub(v.LastBackup)
-		if v.LastBackup.IsZero() || v.OnlyHostDirectories || age <= staleMin {
+		if v.LastBackup.IsZero() || age <= staleMin {
 			continue
 		}
 

@@ -27,7 +27,7 @@ func TestCompatibilityOfRecords(t *testing.T) {
 	l := loss{UID: 35, From: 36, To: 37}
 
 	rows := map[string]string{"kinds": fmt.Sprint(kindHeartbeat, kindAck, kindPoll, kindPollReply, kindVote, kindVoteReply,
-		kindClaim, kindClaimReply, kindStop, kindForce, kindRelease)}
+		kindClaim, kindClaimReply, kindStop, kindForce)}
 
 	// Each flag gets a row in which it alone is set.
 	add := func(name string, record any, flags map[string]*bool) {
@@ -39,7 +39,7 @@ func TestCompatibilityOfRecords(t *testing.T) {
 	}
 
 	add("durable", &d, map[string]*bool{
-		"fresh": &d.Fresh, "sole": &d.Config.Sole, "extended": &d.Config.Extended, "tied": &d.Config.Tied,
+		"fresh": &d.Fresh, "sole": &d.Config.Sole, "extended": &d.Config.Extended,
 		"unfenced": &d.Config.Unfenced, "returned": &d.Config.Returned,
 	})
 

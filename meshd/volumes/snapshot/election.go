@@ -398,7 +398,7 @@ func (g *group) alone(uid uint64) config {
 	c := config{Cluster: g.cluster, UID: uid, Ballot: Ballot{Owner: g.self}, Policy: workload.FailoverQuorum,
 		Factor: workload.ReplicationFactorDefault, Sole: true, Delay: workload.FailoverAfterDefault}
 	if d := g.demand; d != nil {
-		c.Policy, c.Factor, c.Tied = cmp.Or(d.Policy, c.Policy), uint8(d.Factor), d.Tied()
+		c.Policy, c.Factor = cmp.Or(d.Policy, c.Policy), uint8(d.Factor)
 		c.Delay, c.MaxLoss = uint16(d.FailoverAfter), d.MaxLoss
 	}
 	c.setMembers(g.self)
@@ -534,12 +534,4 @@ func (g *group) force(epoch uint64, allowEmpty bool) {
 
 	g.install(next)
 	g.wake(g.host.Now())
-}
-
-// release lets a tied group move once. It does nothing once the epoch has changed.
-func (g *group) release(epoch uint64) {
-	if g.lead != nil && g.saved.Config.Epoch == epoch {
-		g.lead.released = true
-		g.wake(g.host.Now())
-	}
 }

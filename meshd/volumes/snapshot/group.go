@@ -385,8 +385,6 @@ func (c *Driver) Receive(from wire.CellID, payload []byte) {
 		}
 	case kindForce:
 		g.force(m.Epoch, m.Empty)
-	case kindRelease:
-		g.release(m.Epoch)
 	}
 }
 

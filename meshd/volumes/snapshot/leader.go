@@ -37,7 +37,6 @@ type leader struct {
 	setBack       time.Duration // by how much it has been set back since commitCurrent
 	improvement   wire.CellID   // a cell that would spread the replicas better
 	reviewed      clock.Instant // when improvement was chosen
-	released      bool          // an operator allows a tied group to move
 	learner       wire.CellID   // copies the data in order to join the set
 	move          move
 }

@@ -83,13 +83,6 @@ func (l *leader) destination() wire.CellID {
 		return 0 // the instances could not be stopped
 	}
 
-	if l.saved.Config.Tied { // its host directories keep it here, until an operator has released it
-		if l.released {
-			return l.bestCandidate()
-		}
-		return 0
-	}
-
 	target := l.target()
 	if target != 0 && l.usable(target) {
 		return target

@@ -10,8 +10,8 @@ import (
 	"colloid.net/meshd/mesh/wire"
 )
 
-// Execute implements volumes.Volume. It removes the volume, acknowledges losses, releases a tied group, or promotes a
-// replica. A release or promotion that is passed to another cell is not confirmed: status shows its effect.
+// Execute implements volumes.Volume. It removes the volume, acknowledges losses, or promotes a replica.
+// A promotion that is passed to another cell is not confirmed: status shows its effect.
 func (g volume) Execute(q api.VolumeRequest, reply func(controller.Response)) {
 	owner := wire.CellID(q.Owner)
 	localVolumedDown := owner == g.self && !g.listed
@@ -26,11 +26,6 @@ func (g volume) Execute(q api.VolumeRequest, reply func(controller.Response)) {
 		g.remove(g.name, slices.Compact(uids), reply)
 	case len(q.Acknowledge) > 0:
 		g.acknowledgeLosses(q.Acknowledge)
-		reply(controller.Response{})
-	case q.Release:
-		// Only the owner acts on a release. The first call covers this cell, and the second any other owner.
-		g.release(q.Epoch)
-		g.broadcast([]wire.CellID{g.best().Owner}, message{Kind: kindRelease, Epoch: q.Epoch})
 		reply(controller.Response{})
 	case !g.alive(owner) || localVolumedDown:
 		reply(controller.Failure(api.ErrorUnreachable, fmt.Sprintf("volumed on host %v is not reachable", owner)))

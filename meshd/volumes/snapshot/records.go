@@ -58,7 +58,6 @@ type config struct {
 	Factor   uint8
 	Sole     bool   // neither this config nor an earlier one allows a takeover, so the owner needs no lease
 	Extended bool   // a replica is restarting, so leases and promises last controller.RestartGrace longer
-	Tied     bool   // the group has host directories, so it moves only if an operator releases it
 	Delay    uint16 // failover_after, in seconds
 	MaxLoss  uint32 // seconds
 	Replicas [replicasMax]wire.CellID
@@ -196,9 +195,8 @@ const (
 	kindVoteReply
 	kindClaim // asks whether the receiver knows of no other volume with this name
 	kindClaimReply
-	kindStop    // the owner's meshd was stopped, and may be started again
-	kindForce   // an operator makes the receiver the owner
-	kindRelease // an operator lets the owner move a tied group
+	kindStop  // the owner's meshd was stopped, and may be started again
+	kindForce // an operator makes the receiver the owner
 )
 
 // reply returns the kind of the answer to a poll, a request for a vote or a claim.

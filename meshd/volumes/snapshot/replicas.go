@@ -150,7 +150,7 @@ func (l *leader) applySettings(c *config) bool {
 		return false
 	}
 
-	c.Factor, c.Tied, c.MaxLoss = uint8(d.Factor), d.Tied(), d.MaxLoss
+	c.Factor, c.MaxLoss = uint8(d.Factor), d.MaxLoss
 	// A shim that is not connected cannot be given a shorter lease, so the replicas must keep their promise.
 	if shimsConnected := l.local.Lease > 0; shimsConnected || uint16(d.FailoverAfter) > c.Delay {
 		c.Delay = uint16(d.FailoverAfter)

@@ -139,11 +139,6 @@ var scenarios = map[string]string{
 	"shortening the delay never allows two writers": `cells a b c; with failover_after 10m; 2m
 		with failover_after 5s; 1s; cut a; 1m; writer b`,
 
-	"a host directory stays on its cell until it is released": `cells a b c; with volume data /data host=true; 2m
-		state host; replicas a; unsuited a; 5m; writer a; release; 1m; writer b; replicas b`,
-	"a host directory does not fail over": `cells a b c; with volume m /m host=true, volume data /data; 2m
-		off a; 10m; writer nobody; alarm host directory is down; on a; 5s; writer a`,
-
 	"replicas are spread over zones": `cells a/1 b/1 c/2 d/2 e/3 f/3; with; 2m; replicas a c e
 		off a b; 130s; writer c`,
 	"replicas move to a zone that becomes available": `cells a/1 b/1 c/2 d/3; off d; 10s; with; 2m; replicas a b c
@@ -254,8 +249,6 @@ func (w *world) play(verb, argument string) error {
 		for _, loss := range w.status().Volumes[0].Losses {
 			w.request(api.VolumeRequest{Acknowledge: []string{loss.ID}})
 		}
-	case "release":
-		w.request(api.VolumeRequest{Release: true, Epoch: w.status().Volumes[0].Epoch})
 	default:
 		if faults[verb] == nil {
 			return w.check(verb, argument)

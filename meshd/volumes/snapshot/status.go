@@ -74,12 +74,11 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 	c, owner := &r.cfg, r.reportOf(r.cfg.Owner)
 	committed, at := r.committed()
 	v := api.VolumeStatus{Name: r.name, Workloads: []string{}, Replicas: []api.VolumeReplica{}, Epoch: c.Epoch,
-		Bytes: owner.Head.Bytes, Factor: min(int(c.Factor), cells), Losses: r.lossesOf(c), Tied: c.Tied,
+		Bytes: owner.Head.Bytes, Factor: min(int(c.Factor), cells), Losses: r.lossesOf(c),
 		Committed: api.VolumeSnapshot{Epoch: committed.Epoch, Number: committed.Number, Time: timeOf(at)},
 		Serving:   owner.Serving && owner.Config.Ballot == c.Ballot && r.observed(c.Owner)}
 	if r.demand != nil {
-		v.Workloads, v.HostDirectories = r.demand.Keys, r.demand.HostDirectories
-		v.OnlyHostDirectories = r.demand.OnlyHostDirectories()
+		v.Workloads = r.demand.Keys
 		v.SnapshotSeconds = r.demand.EverySeconds
 	}
 
@@ -133,8 +132,8 @@ func (r reporter) describeFailover(v *api.VolumeStatus) {
 	}
 
 	v.AtRisk = r.atRisk()
-	// An operator may have to choose a cell, for a release or a promotion.
-	if c.Tied || !v.Serving {
+	// An operator may have to choose a cell for a promotion.
+	if !v.Serving {
 		for _, id := range r.candidates() {
 			v.Candidates = append(v.Candidates, id.String())
 		}
@@ -190,8 +189,7 @@ func unacknowledged(losses []api.VolumeLoss) (joined []api.VolumeLoss) {
 	return joined
 }
 
-// addWarnings adds the alarms that apply in any state of the volume: lost writes, snapshots that near the freeze limit,
-// and a host directory that keeps the volume on a cell that should be emptied.
+// addWarnings adds the alarms that apply in any state of the volume: lost writes, and snapshots that near the freeze limit.
 func (r reporter) addWarnings(v *api.VolumeStatus) {
 	c := &r.cfg
 	for _, l := range unacknowledged(v.Losses) {
@@ -204,12 +202,6 @@ func (r reporter) addWarnings(v *api.VolumeStatus) {
 		r.raise(api.AlarmVolumeSlowSnapshots.Warning("snapshots pause the workload for more than half of the freeze limit",
 			"Raise the volume's freeze setting, or store the volumes on btrfs or XFS. "+
 				"Otherwise snapshots will fail as the data grows."))
-	}
-	if c.Tied && r.demand != nil && r.member(c.Owner).Closed {
-		r.raise(api.AlarmVolumeTied.Warning(fmt.Sprintf("the workload cannot leave %v, "+
-			"because it uses a host directory there", c.Owner),
-			"Copy the directory to another host whose policy has the same bind line. Then run `"+
-				cmdline.Format("colloid volumes reassign %s", r.name)+"`."))
 	}
 }
 
@@ -271,8 +263,6 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "starting"
 	case slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
 		return "conflict"
-	case r.demand.OnlyHostDirectories():
-		return "host"
 	case copies < wanted:
 		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("only %d of %d replicas are healthy",
 			copies, wanted),
@@ -346,8 +336,6 @@ func (r reporter) takeoverObstacle() string {
 	canRun := func(id wire.CellID) bool { return r.available(id) && slices.Contains(candidates, id) }
 	hasSpace := func(id wire.CellID) bool { return canRun(id) && r.reportOf(id).problem == "" }
 	switch {
-	case c.Tied:
-		return "the host that has the host directory is down"
 	case r.forbidsTakeover(c):
 		return "the owner is down, and no_failover is set"
 	case c.count(holder) == 0:

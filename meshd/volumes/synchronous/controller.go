@@ -5,8 +5,7 @@
 // A wrong or stale request can delay a workload, but cannot lose a write.
 //
 // The cells cooperate through self-owned keys. volume.host.sync.<cell> has the port and key of a cell's blockd, and
-// volume.<group>.sync.<cell> describes its replica. volume.<group>.held.<cell> confirms that a cell starts no instance
-// during a conversion. docs/design/sync-volumes.md describes the whole.
+// volume.<group>.sync.<cell> describes its replica. docs/design/sync-volumes.md describes the whole.
 package synchronous
 
 import (
@@ -133,7 +132,7 @@ func keyOf(group, kind string, id uint64) string {
 }
 
 // KeyChanged implements controller.Controller. A key has the form volume.GROUP.KIND.ID. The ID is a cell's for "sync"
-// and "held" (see the package comment), and for "rep", a report on a snapshot volume. For "rm" it is that of a removed
+// (see the package comment), and for "rep", a report on a snapshot volume. For "rm" it is that of a removed
 // volume; a removal is permanent, so the deletion of that key does not undo it.
 func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 	parts := strings.Split(string(key), ".")
@@ -161,10 +160,6 @@ func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 		c.group(name).setReport(cell, decodeReport(value))
 	case kind == "sync":
 		c.group(name).setReport(cell, nil)
-	case kind == "held" && exists:
-		c.group(name).held[cell] = string(value)
-	case kind == "held":
-		delete(c.group(name).held, cell)
 	case kind == "rm" && exists:
 		c.group(name).markRemoved(id)
 	case kind == "rep" && c.groups[name] == nil:
@@ -229,15 +224,14 @@ func (c *Driver) Tick() {
 		g.step()
 	}
 
-	c.confirmHolds()
 	c.commandHistories()
 }
 
 // Sweep implements controller.Controller.
 func (c *Driver) Sweep() {
 	maps.DeleteFunc(c.groups, func(_ string, g *group) bool {
-		isIdle := g.demand == nil && g.local == nil && !g.isCreating
-		return isIdle && len(g.reports)+len(g.removed)+len(g.held) == 0
+		isIdle := g.demand == nil && g.local == nil
+		return isIdle && len(g.reports)+len(g.removed) == 0
 	})
 }
 
@@ -251,7 +245,6 @@ func (c *Driver) HelperDisconnected() {
 	for _, g := range c.groups {
 		g.local = nil
 		g.sent = nil
-		g.isCreating = false
 	}
 
 	c.ClusterChanged()
@@ -263,9 +256,6 @@ func (c *Driver) HelperListed(host *blockpb.Host) {
 	c.config.Network.SetBlockPort(uint16(host.Port))
 	for _, g := range c.groups {
 		g.sent = nil // blockd may have refused it
-		if host.Refusal != "" {
-			g.isCreating = false // a refused command gets no answer
-		}
 	}
 
 	c.wake(0)
@@ -274,7 +264,6 @@ func (c *Driver) HelperListed(host *blockpb.Host) {
 // HelperStatus handles blockd's report on one replica.
 func (c *Driver) HelperStatus(status *blockpb.Status) {
 	g := c.group(status.Group)
-	g.isCreating = false
 
 	// The time without a leader counts from the report that ends the last one, or from the replica's first report.
 	if status.HasLeader || g.local == nil || g.local.HasLeader {

@@ -440,7 +440,7 @@ func TestApplyCannotSeparateAWorkloadFromItsData(t *testing.T) {
 	c.wait(time.Second)
 
 	for settings, want := range map[string]string{
-		"volume data /data": "colloid volumes set-replication",
+		"volume data /data": "keeps its kind",
 		"replication sync; group other; volume data /data":                "leave its data behind",
 		"replication sync; volume data /data size=100mb":                  "cannot shrink",
 		"replication sync; volume data /data size=2gb; volume logs /logs": "all of them or to none",

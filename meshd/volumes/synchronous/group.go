@@ -54,9 +54,8 @@ type group struct {
 	name    string
 	demand  *volumes.Demand // nil if no workload uses it as a synchronous volume
 	reports map[wire.CellID]*blockpb.Report
-	removed map[uint64]bool        // IDs of volumes with this name that an operator has removed; see removalID
-	held    map[wire.CellID]string // the step of a conversion that each cell has confirmed; only for slot 0
-	census  *census                // nil after a change of reports or removed
+	removed map[uint64]bool // IDs of volumes with this name that an operator has removed; see removalID
+	census  *census         // nil after a change of reports or removed
 
 	local       *blockpb.Status // nil if blockd has no replica
 	hadLeader   clock.Instant   // when the local replica last had a leader, or was first seen
@@ -66,7 +65,6 @@ type group struct {
 	distances   distances
 	chosen      clock.Instant // since when this cell is the one to create the volume, or 0
 	creating    uint64        // the ID of the volume that this cell is creating
-	isCreating  bool          // blockd has not answered the command to create it
 	recoverTo   uint64        // the generation that an operator has asked this cell to begin
 	promotedIn  uint64        // the epoch in which an operator has asked this cell to campaign
 	failedScrub uint64        // the last scrub that has found the local replica damaged
@@ -79,7 +77,7 @@ type group struct {
 
 func newGroup(c *Driver, name string) *group {
 	g := &group{Driver: c, name: name, reports: map[wire.CellID]*blockpb.Report{}, removed: map[uint64]bool{},
-		held: map[wire.CellID]string{}, history: history{sent: map[uint64]*volumepb.History{}}}
+		history: history{sent: map[uint64]*volumepb.History{}}}
 	g.triage = triage{g}
 	g.distances.group = g
 	return g
@@ -352,7 +350,6 @@ func (g *group) command() {
 
 	if g.config.Desire(d) {
 		g.sent = d
-		g.isCreating = d.Action == blockpb.Action_ACTION_CREATE && g.local == nil
 	} else {
 		g.wake(stagger)
 	}

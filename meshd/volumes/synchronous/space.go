@@ -179,25 +179,24 @@ func (r reporter) reportFileSystem() bool {
 	return true
 }
 
-// suggestConversions names the snapshot volumes that would be synchronous if they were created now.
-func (c *Driver) suggestConversions(s *api.Status) {
-	isChosen := map[string]bool{} // a workload's settings speak against a conversion
+// suggestSynchronous names the snapshot volumes that would be synchronous if they were created now.
+func (c *Driver) suggestSynchronous(s *api.Status) {
+	isChosen := map[string]bool{} // a workload's settings ask for snapshots
 	for key, spec := range c.volumes.Specs() {
 		name := spec.VolumeGroup(key, 0)
 		isExplicit := spec.Replication != workload.ReplicationDefault || spec.SnapshotSetting() != ""
-		isChosen[name] = isChosen[name] || isExplicit || spec.Conversion != workload.ConversionNone
+		isChosen[name] = isChosen[name] || isExplicit
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(isChosen)) {
-		if isChosen[name] || !c.volumes.BelongsTo(volumes.Snapshot, name) || !c.couldBeSync(name) {
+		if isChosen[name] || !c.volumes.Exists(volumes.Snapshot, name) || !c.couldBeSync(name) {
 			continue
 		}
 
 		alarm := api.AlarmVolumeCouldBeSync.New(api.Info,
 			"a failover would lose the latest writes, but the cluster now has enough hosts for synchronous replication",
-			fmt.Sprintf("To protect those writes, run `%s`. "+
-				"To keep using snapshots, set `replication: snapshot` under the service's x-colloid.",
-				cmdline.Format("colloid volumes set-replication %s sync", name)))
+			"To protect those writes, export the data and import it into a new volume, as the guide to synchronous volumes shows. "+
+				"To keep using snapshots, set `replication: snapshot` under the service's x-colloid.")
 		s.Raise(volumes.Alarm(alarm, name, nil))
 	}
 }

@@ -40,7 +40,7 @@ func TestTheOwnersFileSystemRaisesAlarms(t *testing.T) {
 	}
 }
 
-func TestAGrownClusterSuggestsAConversion(t *testing.T) {
+func TestAGrownClusterSuggestsSynchronousVolumes(t *testing.T) {
 	for settings, want := range map[string]bool{"": true, "; replication snapshot": false, " every=5s": false} {
 		c := newCell(t, 3)
 		c.snapshots.HasVolumes = true

@@ -38,8 +38,7 @@ func (c *Driver) Status(s *api.Status) {
 	c.describeDistances(s)
 	c.describeLinks(s)
 	c.describeSpace(s)
-	c.describeConversions(s)
-	c.suggestConversions(s)
+	c.suggestSynchronous(s)
 	before := len(s.Volumes)
 	for _, g := range c.sortedGroups() {
 		if g.demand != nil || g.Exists() {

@@ -92,7 +92,7 @@ func (g *group) Gate() (start, stop bool, why string) {
 func (g *group) creationObstacle() (obstacle, hint string) {
 	switch {
 	case g.Exists() || g.demand == nil || g.host.Self().Booting:
-	case g.volumes.BelongsTo(volumes.Snapshot, g.name):
+	case g.volumes.Exists(volumes.Snapshot, g.name):
 		// Existing data decides the kind, or the workload would start on an empty volume beside it.
 		return "the data is in the snapshot volume " + g.name, "Apply the workload with `replication snapshot`."
 	case g.local.GetProblem() != "":

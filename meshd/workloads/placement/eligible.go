@@ -85,8 +85,7 @@ const (
 	LacksRuntime
 	WrongArchitecture
 	WrongLabels
-	LacksDirectory // the host lacks a directory that the workload mounts
-	LacksPath      // the workload mounts a path of another host, or a share that this host does not offer
+	LacksPath // the workload mounts a path of another host, or a share that this host does not offer
 	LacksDevice
 	LacksAddress // the host lacks the address to which a port is bound
 	Degraded
@@ -108,9 +107,6 @@ func Refusal(cell *Cell, spec *workload.Spec) Blocker {
 	}
 	if unmet(cell, spec) != nil {
 		return WrongLabels
-	}
-	if missingDirectory(cell, spec) != "" {
-		return LacksDirectory
 	}
 	if missingMount(cell, spec) != nil {
 		return LacksPath
@@ -170,16 +166,6 @@ func unmet(cell *Cell, spec *workload.Spec) *workload.Constraint {
 	}
 
 	return nil
-}
-
-// missingDirectory returns a host directory that a spec needs and the cell does not offer, or "".
-func missingDirectory(cell *Cell, spec *workload.Spec) string {
-	for _, name := range spec.HostDirectories() {
-		if !cell.Capacity.OffersDirectory(name) {
-			return name
-		}
-	}
-	return ""
 }
 
 // missingMount returns a host mount whose files the cell does not have, or nil.
@@ -250,8 +236,6 @@ func (o Obstacle) Describe(cell *Cell) string {
 		return fmt.Sprintf("needs architecture %s, but the host is %s", spec.Architecture, cell.Arch)
 	case WrongLabels:
 		return "constraint " + formatConstraints(*unmet(cell, spec)) + " not met"
-	case LacksDirectory:
-		return "its host policy has no `bind " + missingDirectory(cell, spec) + "`"
 	case LacksPath:
 		m := missingMount(cell, spec)
 		if m.Host != "" {
@@ -336,7 +320,6 @@ var tallyPhrases = [blockerCount]string{
 	LacksRuntime:      "without the runtime",
 	WrongArchitecture: "with a different architecture",
 	WrongLabels:       "not matching the constraint",
-	LacksDirectory:    "without the host directory",
 	LacksPath:         "without the path or share",
 	LacksDevice:       "without the device",
 	LacksAddress:      "without the port's address",

@@ -167,10 +167,6 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 
 	mounts := slices.Clone(j.HostMounts)
 	for _, v := range j.Spec.Volumes {
-		if v.Backing == workload.BackingHost {
-			continue
-		}
-
 		canMap, err := b.mapping.has(j.PinnedRoot)
 		if err != nil {
 			return nil, fmt.Errorf("check whether volume %s can be mounted ID-mapped: %w", v.Name, err)

@@ -32,7 +32,7 @@ function buttons(project, {release, time}) {
 
 /** Given one of the project's workloads, the table also has its version in each release. */
 export function timeline(project, w) {
-  const volumes = f.volumesOf(store.status.workloads.filter(other => f.projectOf(other) === project)).filter(v => !v.only_host_directories);
+  const volumes = f.volumesOf(store.status.workloads.filter(other => f.projectOf(other) === project));
   const histories = volumes.map(v => ({volume: v.name, ...resource(`volumes/${encodeURIComponent(v.name)}/history`, historyInterval)}));
 
   return ui.loaded(resource(`workloads/${encodeURIComponent(w?.key ?? project)}/releases`, releasesInterval), releases => {

@@ -13,21 +13,19 @@ export function volume(name) {
   const found = (store.status.volumes ?? []).filter(v => v.name === name);
   const [v] = found;
   if (!v) return ui.card('', ui.empty('volumes', 'Volume not found', `${name} does not exist, or was removed.`));
-  const hasData = !v.only_host_directories;
   const users = f.usersOf(v);
   const isSync = v.replication === 'sync';
   return [
     ui.heading([v.name, ui.badge(v.state)],
-      [ui.tag(!hasData ? 'host directory' : isSync ? 'synchronous' : 'snapshots'),
+      [ui.tag(isSync ? 'synchronous' : 'snapshots'),
         users.length ? ['Used by ', users.map((key, i) => [i > 0 && ', ', ui.workloadLink(key)])] : 'No workload uses it'],
-      hasData && actions.button(actions.snapshot(v), 'Take snapshot')),
+      actions.button(actions.snapshot(v), 'Take snapshot')),
     h('.stack',
-      found.length > 1 && ui.notice('warn', 'Two volumes have this name, as during `colloid volumes set-replication`. This page shows the first.'),
+      found.length > 1 && ui.notice('warn', 'A volume of each kind has this name. This page shows the first.'),
       v.losses?.filter(loss => !loss.acknowledged).map(loss =>
-        ui.notice('bad', f.describeLoss(loss), `After checking the data, run \`colloid volumes acknowledge ${v.name}\`.`)),
-      v.host_directories && ui.notice('warn', `The host directory ${v.host_directories.join(', ')} is in no replica, snapshot or backup.`)),
+        ui.notice('bad', f.describeLoss(loss), `After checking the data, run \`colloid volumes acknowledge ${v.name}\`.`))),
     h('.columns', failoverExposure(v), disasterExposure(v), dataTile(v)),
-    hasData && [replicas(v), history(v), backups(v)],
+    replicas(v), history(v), backups(v),
   ];
 }
 
@@ -36,7 +34,7 @@ function failoverExposure(v) {
   return ui.tile('Lost if its host fails', f.atRisk(v), '', {
     Failover: !v.failover || v.failover === 'none' ? 'only by an operator' : automatic,
     ...v.max_loss_seconds && {'Loss limit': f.duration(v.max_loss_seconds)},
-    ...v.replication !== 'sync' && {Snapshot: v.committed && !v.only_host_directories ? f.ago(v.committed.time) : 'none'},
+    ...v.replication !== 'sync' && {Snapshot: v.committed ? f.ago(v.committed.time) : 'none'},
   });
 }
 
@@ -44,7 +42,7 @@ const disasterExposure = v => ui.tile('Lost if all hosts are destroyed', v.last_
   Backup: v.last_backup ? f.dateTime(v.last_backup) : 'none',
 });
 
-const dataTile = v => ui.tile('Size', v.only_host_directories ? f.none : f.bytes(v.bytes), '', {
+const dataTile = v => ui.tile('Size', f.bytes(v.bytes), '', {
   ...v.replication === 'sync' && {History: f.bytes(v.history_bytes ?? 0), 'Free space': f.bytes(v.room_bytes ?? 0)},
   Owner: [ui.cellLink(v.owner), v.moving_to && [' → ', ui.cellLink(v.moving_to)]],
   Serving: v.serving ? 'yes' : 'no',

@@ -11,7 +11,6 @@ export function volumes() {
   }
   const lost = v => v.losses?.filter(loss => !loss.acknowledged).map(loss => ui.note(f.describeLoss(loss)));
   const ifSync = (v, bytes) => v.replication === 'sync' ? f.bytes(bytes ?? 0) : f.none;
-  const unreplicated = v => ui.note(v.host_directories && `Not replicated: ${v.host_directories.join(', ')}`);
   return [
     title,
     h('.toolbar', ui.filterInput('Filter by name or state')),
@@ -20,7 +19,7 @@ export function volumes() {
       ['State', v => [ui.badge(v.state), lost(v)], {sort: v => -f.severity(v.state)}],
       ['Workloads', v => h('.list', f.usersOf(v).map(name => ui.workloadLink(name)))],
       ['Owner', v => [ui.cellLink(v.owner), v.moving_to && [' → ', ui.cellLink(v.moving_to)]]],
-      ['Replicas', v => [!v.only_host_directories && replicas(v), unreplicated(v)]],
+      ['Replicas', replicas],
       ['At risk', f.atRisk],
       ['Size', v => f.bytes(v.bytes), {class: 'number', sort: v => v.bytes}],
       ['History', v => ifSync(v, v.history_bytes), {class: 'number', sort: v => v.history_bytes ?? 0}],

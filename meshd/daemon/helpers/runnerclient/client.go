@@ -262,10 +262,9 @@ func capacityOf(hello *runnerpb.Hello) schema.CellCapacity {
 	encoded := schema.AppendCellCapacity(nil, schema.CellCapacity{
 		CPUMillicores: hello.CpuMillicores, MemoryMiB: hello.MemoryMib, DiskMiB: hello.DiskMib,
 		InstancesMax: hello.InstancesMax, LimitsEnforced: hello.LimitsEnforced,
-		HostDirectories: strings.Join(hello.HostDirectories, " "),
-		Shares:          strings.Join(hello.Shares, "\n"),
-		Devices:         strings.Join(hello.Devices, " "),
-		Addresses:       strings.Join(hello.Addresses, " "),
+		Shares:    strings.Join(hello.Shares, "\n"),
+		Devices:   strings.Join(hello.Devices, " "),
+		Addresses: strings.Join(hello.Addresses, " "),
 	})
 
 	capacity, _ := schema.ParseCellCapacity(encoded) // the encoder omits whatever is invalid
