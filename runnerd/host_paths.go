@@ -77,7 +77,7 @@ func (s *Supervisor) findHostPaths(ctx context.Context, job *backend.Job) (mount
 // noteRootPaths remembers whether a job mounts files of the host's root, which may explain its failure.
 func (s *Supervisor) noteRootPaths(ctx context.Context, job *backend.Job, epoch int) {
 	for _, problem := range s.checkHostPaths(ctx, &job.Permit.Containers, job.Spec) {
-		if problem.Kind == operator.PathRootData || problem.Kind == operator.PathRootOther {
+		if problem.Kind == operator.PathRoot {
 			s.report(job.ID, epoch, func(i *instance) { i.hasRootPath = true })
 		}
 	}

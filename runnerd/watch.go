@@ -374,7 +374,7 @@ func (i *instance) likelyCauses() (text string) {
 	if dropped := i.spec.Container.Dropped; len(dropped) > 0 {
 		text += "; it runs without " + strings.Join(dropped, ", ") + ", which Colloid never grants"
 	}
-	if i.hasRootPath { // a reason may be cut short, and a part of the chown command would do harm
+	if i.hasRootPath {
 		text += "; it cannot use mounted files that belong to the host's root, and `colloid apply` prints the remedy"
 	}
 	return text

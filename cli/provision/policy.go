@@ -80,7 +80,6 @@ func statementsByHost(files []*file) map[string][]string {
 
 func policyAdd(a *client.App) *cobra.Command {
 	var replace bool
-	var chown []string
 	command := policyCommand(a, &cobra.Command{
 		Use:   "add HELPER STATEMENT...",
 		Short: "Add statements to a helper's policy on every host",
@@ -92,7 +91,7 @@ func policyAdd(a *client.App) *cobra.Command {
 			Effect: &client.Object{Kind: client.KindDaemon, Result: "configured"},
 		}.Annotations(),
 	}, func(e *policyEdit, statements []statement) {
-		e.added, e.chown = statements, chown
+		e.added = statements
 		e.removes = func(s statement) bool {
 			hasOneValue := e.policy == "runnerd" && s.startsWith(string(hostaccess.PortMin))
 			return (replace || hasOneValue) && slices.ContainsFunc(statements, func(added statement) bool { return s.startsWith(added.words[0]) })
@@ -100,7 +99,6 @@ func policyAdd(a *client.App) *cobra.Command {
 	})
 
 	command.Flags().BoolVar(&replace, "replace", false, "remove the other statements with the same keywords")
-	command.Flags().StringArrayVar(&chown, "chown", nil, "also let containers change root's files in `HOST:PATH`, by giving them to user 65534")
 	return command
 }
 
@@ -181,7 +179,6 @@ type policyEdit struct {
 	hosts   []string    // empty selects all
 	added   []statement // may have references
 	removes func(statement) bool
-	chown   []string      // HOST:PATH
 	parts   []*policyEdit // further changes of single hosts
 }
 
@@ -203,7 +200,7 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 		e.explanations = append(e.explanations, edit.explain()...)
 	}
 
-	if !usesFile(a) && len(e.hosts)+len(e.parts)+len(e.chown) == 0 {
+	if !usesFile(a) && len(e.hosts)+len(e.parts) == 0 {
 		e.revokes = len(e.added) == 0
 		return editAll(ctx, a, e.consent, fileNameOf(e.policy), e.editHostFile)
 	}
@@ -218,9 +215,6 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 		}
 	}
 
-	if err := c.addChowns(ctx, e.chown); err != nil {
-		return err
-	}
 	return c.apply(ctx)
 }
 

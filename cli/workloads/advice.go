@@ -41,7 +41,6 @@ type missingNeed struct {
 	host string
 
 	danger string // a host's reason against granting the path
-	chown  bool   // the path has data of the host's root
 }
 
 // answer is one host's answer about one workload.
@@ -125,9 +124,6 @@ func (r *policyReview) reviewPaths(spec *workload.Spec, v answer) {
 		case problem.Kind == operator.PathNew && m.IsOfEarlierHost(cellNumber(cell)):
 			problem.Text = m.Path + " is missing, and the host has been reinstalled or replaced; the service waits until you " +
 				"restore or create that path"
-		case problem.Kind == operator.PathRootData && m.Host != "" && !m.ReadOnly:
-			need := hostaccess.Need{Keyword: hostaccess.Path, Name: m.Path, Project: spec.Project}
-			r.missing = append(r.missing, missingNeed{Need: need, host: cmp.Or(v.hostName(), m.Host), chown: true})
 		}
 
 		r.app.TalkOnce("warning: %s: %s", client.HostOf(r.status, cell), problem.Text)
@@ -206,18 +202,12 @@ func (r *policyReview) ask(ctx context.Context, st Step, hosts ...*client.Sessio
 // policyAdvice returns the lines that tell the operator how to meet the needs.
 func policyAdvice(missing []missingNeed) (lines []string) {
 	var safe []missingNeed
-	var flags []string
 	for _, m := range missing {
 		if danger := cmp.Or(m.Danger(), m.danger); danger != "" {
 			lines = append(lines, "warning: host policy does not allow a "+string(m.Keyword)+", and Colloid advises against granting it: "+danger)
 			continue
 		}
 
-		if flag := "--chown=" + m.host + ":" + m.Name; m.chown && !slices.Contains(flags, flag) {
-			flags = append(flags, flag)
-		}
-
-		m.chown = false
 		if !slices.Contains(safe, m) {
 			safe = append(safe, m)
 		}
@@ -238,5 +228,5 @@ func policyAdvice(missing []missingNeed) (lines []string) {
 	}
 
 	return append(lines, "warning: host policy does not allow everything that these workloads need. To review and grant it, run:",
-		"  "+cmdline.Format("colloid cluster policy add runnerd %s", slices.Concat(statements, flags)))
+		"  "+cmdline.Format("colloid cluster policy add runnerd %s", statements))
 }

@@ -45,7 +45,7 @@ func TestAdviceIsOneShortCommand(t *testing.T) {
 func TestAdviceFollowsWhatTheHostHasFound(t *testing.T) {
 	linked, data := pathNeed("/srv/link").Need, pathNeed("/srv/db").Need
 	r := policyReview{missing: []missingNeed{
-		{Need: data, host: "one", chown: true}, {Need: data, host: "one"}, {Need: pathNeed("/root").Need, host: "one", chown: true},
+		{Need: data, host: "one"}, {Need: pathNeed("/root").Need, host: "one"},
 	}}
 	r.add(linked, []answer{{Reply: operator.Reply{
 		Lacks: []string{linked.Statement()},
@@ -53,7 +53,7 @@ func TestAdviceFollowsWhatTheHostHasFound(t *testing.T) {
 	}}}, true)
 
 	lines := strings.Join(policyAdvice(r.missing), "\n")
-	if !strings.HasSuffix(lines, "runnerd 'one: path /srv/db project=tv' --chown=one:/srv/db") || !strings.Contains(lines, "leads to a home") {
+	if !strings.HasSuffix(lines, "runnerd 'one: path /srv/db project=tv'") || !strings.Contains(lines, "leads to a home") {
 		t.Error(lines)
 	}
 }

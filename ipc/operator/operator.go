@@ -78,8 +78,7 @@ type PathProblemKind string
 const (
 	PathNew       PathProblemKind = "new"       // it is missing, and this host has never mounted it
 	PathSensitive PathProblemKind = "sensitive" // it is not granted, and no advice may ask for it
-	PathRootData  PathProblemKind = "root_data" // it has data of the host's root, which containers cannot change
-	PathRootOther PathProblemKind = "root"      // like PathRootData, but no advice may change the owner
+	PathRoot      PathProblemKind = "root"      // it has files of the host's root that the container cannot use
 	PathUnusable  PathProblemKind = "unusable"
 )
 

@@ -80,7 +80,7 @@ func dangerOf(path string) string {
 
 // checkOwners looks for files of the host's root, which no container can change.
 func checkOwners(ctx context.Context, r Request, source string) operator.PathProblem {
-	var owned, private, program string
+	var owned, private string
 	sample(ctx, source, func(path string, info unix.Stat_t) {
 		if (info.Uid == 0 || info.Gid == 0) && owned == "" {
 			owned = path
@@ -88,23 +88,20 @@ func checkOwners(ctx context.Context, r Request, source string) operator.PathPro
 		if info.Uid == 0 && info.Gid == 0 && info.Mode&unix.S_IROTH == 0 {
 			private = path
 		}
-		if info.Uid == 0 && info.Mode&unix.S_IFMT == unix.S_IFREG && info.Mode&0o111 != 0 {
-			program = path
-		}
 	})
 
-	const cannotChange = "containers cannot change %q, which belongs to the host's root"
-	const remedy = "; change its owner on that host, or list %s under `replicate`"
+	// Whoever can change root's programs or settings can become root, and only the operator knows what root uses. So the
+	// remedy is not a command to copy.
+	const lastResort = "If that path has nothing but the project's data, you can instead change its owner with chown on the host."
 	switch {
 	case r.ReadOnly && private != "":
-		return problemf(operator.PathRootOther, "containers cannot read %q, which is private to the host's root"+remedy, private, r.Path)
-	case r.ReadOnly || owned == "":
-		return operator.PathProblem{}
-	case program != "" || source != r.Path || dangerOf(r.Path) != "":
-		// Whoever can change the programs or the settings of root can become root.
-		return problemf(operator.PathRootOther, cannotChange+"; mount %s read-only, or list it under `replicate`", owned, r.Path)
+		return problemf(operator.PathRoot, "containers cannot read %q, which is private to the host's root; "+
+			"list %s under `replicate`. %s", private, r.Path, lastResort)
+	case !r.ReadOnly && owned != "":
+		return problemf(operator.PathRoot, "containers cannot change %q, which belongs to the host's root; "+
+			"list %s under `replicate`, or mount it with `:ro`. %s", owned, r.Path, lastResort)
 	}
-	return problemf(operator.PathRootData, cannotChange+"; if the service only reads there, mount %s read-only", owned, r.Path)
+	return operator.PathProblem{}
 }
 
 // sample visits a path and the files nearest to it on the same file system. It follows no link.

@@ -155,13 +155,27 @@ func TestPathsAreCheckedBeforeTheyAreGranted(t *testing.T) {
 
 	for mount, want := range map[string]operator.PathProblemKind{
 		"user": "", "tools:ro": "", "absent": operator.PathNew, "absent:ro": operator.PathUnusable,
-		"data": operator.PathRootData, "mixed": operator.PathRootData, "tools": operator.PathRootOther, "key:ro": operator.PathRootOther,
+		"data": operator.PathRoot, "mixed": operator.PathRoot, "tools": operator.PathRoot, "key:ro": operator.PathRoot,
 		"home": operator.PathSensitive, "lib/dpkg": operator.PathSensitive,
 	} {
 		var r Request
 		r.Path, r.ReadOnly = strings.CutSuffix(top+"/"+mount, ":ro")
 		if got := f.Check(t.Context(), r); got.Kind != want {
 			t.Errorf("%s: got %v, want %q", mount, got, want)
+		}
+	}
+}
+
+// An empty directory can be in root's search path, so no look at the files shows that another owner is safe.
+func TestTheOperatorDecidesAboutRootsDirectories(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	top := t.TempDir()
+	os.Mkdir(top+"/bin", 0o755)
+
+	got := newFinder(t).Check(t.Context(), request("", top))
+	for _, remedy := range []string{"`replicate`", "`:ro`", "chown on the host"} {
+		if !strings.Contains(got.Text, remedy) {
+			t.Errorf("%q does not offer %s", got.Text, remedy)
 		}
 	}
 }

@@ -4,7 +4,6 @@ var (
 	hostPaths    = suite{"runnerd/hostpath", "Test"}
 	policyAdvice = suite{"cli/workloads", "TestAdvice|TestPathKeeps"}
 	pathPolicy   = suite{"runnerd/policy", "TestAdviceGrants|TestHostOffersHundreds"}
-	ownerChange  = suite{"cli/provision", "TestChownReaches"}
 )
 
 // ownFileMutants each break one rule on host paths, on the advice about host policy, or on single sign-on.
@@ -31,18 +30,6 @@ var ownFileMutants = []mutant{
 		name:  "own-link-hides-a-home-from-the-advice",
 		file:  "runnerd/hostpath/check.go",
 		edits: []edit{{"LocalPathDanger(path, resolved)", "LocalPathDanger(path, path+resolved[:0])"}},
-		suite: hostPaths,
-	},
-	{
-		name:  "own-link-is-followed-by-chown",
-		file:  "cli/provision/chown.go",
-		edits: []edit{{"chown -h", "chown"}},
-		suite: ownerChange,
-	},
-	{
-		name:  "own-advice-gives-away-a-program-of-root",
-		file:  "runnerd/hostpath/check.go",
-		edits: []edit{{"info.Mode&0o111 != 0", "false"}},
 		suite: hostPaths,
 	},
 	{
