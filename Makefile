@@ -286,12 +286,17 @@ vm-install: ## test the .deb on Linux 6.1, the .rpm, arm64 and stock hosts on De
 	bin/vm -install -timeout 60m $(ARGS)
 	$(if $(ARGS),,bin/vm -install -rpm -timeout 40m)
 	$(if $(ARGS),,bin/vm -install -arm64 -timeout 40m)
+	$(if $(ARGS),,$(MAKE) vm-encrypted)
 	$(if $(ARGS),,$(MAKE) vm-stock)
 
 .PHONY: vm-stock
 vm-stock: build ## run the README on three small Debian 13 VMs (needs root and an idle machine)
 	FORMATS=deb DEB_COMPRESSION=none BINARIES=$(CURDIR)/bin packaging/build 0.0.1 bin/stock amd64
 	DIST=bin/stock test/vm/stock $(ARGS)
+
+.PHONY: vm-encrypted
+vm-encrypted: ## follow the guide to encrypted disks on one Debian 13 VM (needs root)
+	HOSTS=1 $(MAKE) vm-stock ARGS='boot encrypt set_up deploy secrets passphrase bind tang stolen_disks'
 
 .PHONY: clean
 clean: ## remove build output

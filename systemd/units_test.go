@@ -153,3 +153,24 @@ func TestTheDaemonsMemoryIsProtected(t *testing.T) {
 		}
 	}
 }
+
+// An encrypted disk is unlocked over SSH, so the boot must get as far as sshd without Colloid's directories.
+func TestALockedDiskHoldsUpOnlyTheDaemons(t *testing.T) {
+	watchers, _ := filepath.Glob("*.path")
+	for _, unit := range watchers {
+		if !slices.Contains(values(t, unit, "DefaultDependencies"), "no") {
+			t.Errorf("%s waits for %s, and sshd for that unit through paths.target", unit, paths.SystemConfigDirectory)
+		}
+	}
+
+	daemons := []string{"meshd"}
+	for _, h := range launcher.Helpers {
+		daemons = append(daemons, h.Name)
+	}
+	for _, name := range daemons {
+		want := []string{paths.SystemConfigDirectory, paths.SystemDirectory + "/" + name}
+		if got := values(t, "colloid-"+name+".service", "RequiresMountsFor"); !slices.Equal(got, want) {
+			t.Errorf("%s waits for %q, want %q", name, got, want)
+		}
+	}
+}

@@ -60,7 +60,7 @@ for directory in /usr /var/lib /var/lib/colloid; do
 	echo "free_kib$directory=$(df -Pk $directory 2>/dev/null | awk 'NR == 2 { print $4 }')"
 	echo "mode$directory=$(findmnt -nfo OPTIONS -T $directory 2>/dev/null | cut -d, -f1)"
 done
-`
+` + diskScript
 
 // inspect logs in to each host and collects its facts. It fails if any host is unusable.
 func inspect(ctx context.Context, a *client.App, destinations []ssh.Destination) ([]*machine, error) {
@@ -109,6 +109,10 @@ func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*ma
 	}
 	if err != nil {
 		return m, m.failure("log in", err)
+	}
+
+	if err := m.checkDisk(m.facts); err != nil {
+		return m, m.failure("read its state", err)
 	}
 	return m, nil
 }

@@ -336,7 +336,8 @@ func (h *rebootHost) currentStatus(ctx context.Context) (*api.Status, error) {
 	status := new(api.Status)
 	text, err := h.run(ctx, nil, "timeout 20 colloid --context local status -o json")
 	if decodeErr := json.Unmarshal([]byte(text), status); decodeErr != nil {
-		return nil, fmt.Errorf("%s: %w", h.destination, cmp.Or(err, decodeErr))
+		facts, _ := h.run(ctx, nil, diskScript) // without facts, the first error stands
+		return nil, fmt.Errorf("%s: %w", h.destination, cmp.Or(h.checkDisk(parseFacts(facts)), err, decodeErr))
 	}
 	return status, nil
 }

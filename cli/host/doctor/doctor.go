@@ -82,7 +82,7 @@ func (h Host) Check() (findings []Finding) {
 		run  func(report) (summary string)
 	}{
 		{"kernel", h.kernel}, {"cgroups", h.cgroups}, {"firewall", h.firewall},
-		{"mtu", h.mtu}, {"port", h.port}, {"disk", h.disk}, {"volumes", h.syncVolumes},
+		{"mtu", h.mtu}, {"port", h.port}, {"disk", h.disk}, {"dm-crypt", h.encryption}, {"volumes", h.syncVolumes},
 	} {
 		before := len(findings)
 		summary := c.run(func(level, text, fix string) { findings = append(findings, Finding{c.name, level, text, fix}) })
