@@ -94,7 +94,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 	directory := options.Process.Directory
 	options.Directory, options.PolicyFile = directory, options.Process.Policy.Path
 	s := &Supervisor{
-		paths:   &hostpath.Finder{State: options.Directory},
+		paths:   &hostpath.Finder{State: options.Directory, Settings: []string{options.PolicyFile, options.TrustPolicy, options.Credentials}},
 		options: options, calls: make(chan func(), 64), quit: make(chan struct{}),
 		stopped: make(chan struct{}), launch: make(chan struct{}, launchesAtOnce),
 		instances: map[InstanceID]*instance{}, diskFillers: diskFillers{},

@@ -2,20 +2,33 @@ package filetree
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
+	"syscall"
 )
 
 // Data is a directory that fills a volume. Unlike a mounted directory it may be large, so its files are read one by one.
+//
+// A container may be writing to the directory, so every file is reached through one descriptor, and never by its full name.
+// The garbage collector closes that descriptor.
 type Data struct {
-	// Root is the directory, without links.
-	Root    string
-	project *Project
+	// Root is the directory or the single file, without links.
+	Root string
+
+	directory *os.Root
+	top       string      // the name of Root in directory: "." unless it is a single file
+	admitted  fs.FileInfo // of Root
+	omitted   fs.FileInfo // the checkout's .git, which is never a part of a directory that contains it; may be nil
 }
+
+// ErrChanged means that the files of Data are in use.
+var ErrChanged = errors.New("the directory changed while it was copied\n  Stop the program that writes to it.")
 
 // Entry is a file, a directory or a link in Data.
 type Entry struct {
@@ -28,25 +41,49 @@ type Entry struct {
 
 type inode struct{ device, number uint64 }
 
-// OpenData admits a directory of data.
-func (p *Project) OpenData(directory string) (*Data, error) {
-	if err := p.Admit(directory); err != nil {
-		return nil, err
-	}
-
-	root, err := Resolve(directory)
+// dataOf returns the data in an open directory or file that the caller has admitted.
+func dataOf(file *os.File) (*Data, error) {
+	info, err := file.Stat()
 	if err != nil {
 		return nil, err
 	}
-	d := &Data{Root: root, project: p}
+
+	d := &Data{Root: file.Name(), top: ".", admitted: info}
+	directory := d.Root
+	if !info.IsDir() {
+		directory, d.top = filepath.Split(d.Root)
+	}
+
+	// An os.Root can only be opened by name, so List compares it with the admitted file. The dot keeps a pipe from being opened.
+	d.directory, err = os.OpenRoot(directory + string(filepath.Separator) + ".")
+	if err != nil {
+		return nil, err
+	}
+	return d, nil
+}
+
+// OpenData admits a directory of data.
+func (p *Project) OpenData(directory string) (*Data, error) {
+	file, err := p.open(directory)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	d, err := dataOf(file)
+	if err != nil {
+		return nil, err
+	}
+	ownRepository := filepath.Join(p.Root, ".git")
+	d.omitted, _ = os.Stat(ownRepository) // the project need not be a checkout
 
 	// A repository among the data is data too, and is copied unchanged. CI may have checked it out with its token, though.
-	configurations, err := findGitCredentials(root)
+	configurations, err := findGitCredentials(d.Root)
 	if err != nil {
 		return nil, err
 	}
 	for _, path := range slices.Sorted(maps.Keys(configurations)) {
-		if Contains(d.ownRepository(), path) {
+		if Contains(ownRepository, path) {
 			continue
 		}
 		if err := p.Consent(path); err != nil {
@@ -57,31 +94,14 @@ func (p *Project) OpenData(directory string) (*Data, error) {
 	return d, nil
 }
 
-// ownRepository returns the checkout's .git, which is never a part of a directory that contains it.
-func (d *Data) ownRepository() string { return filepath.Join(d.project.Root, ".git") }
-
 // List returns the entries in lexical order, beginning with the root. It follows no link. Sockets are left out, because they
 // mean nothing without their process.
 func (d *Data) List() (entries []Entry, err error) {
 	firstNames := map[inode]string{}
-	err = filepath.WalkDir(d.Root, func(path string, entry fs.DirEntry, err error) error {
-		switch {
-		case err != nil || entry.Type() == fs.ModeSocket:
-			return err
-		case entry.Type()&fs.ModeDevice != 0:
-			return fmt.Errorf("%s is a device node, which a volume cannot store", path)
-		case path != d.Root && entry.IsDir() && isGit(entry.Name()) && Contains(d.ownRepository(), path):
-			return fs.SkipDir
-		}
-
-		relative, _ := filepath.Rel(d.Root, path) // the walk began at the root
-		e := Entry{Name: filepath.ToSlash(relative)}
-		e.Info, err = entry.Info()
-		if err == nil && entry.Type() == fs.ModeSymlink {
-			e.Link, err = os.Readlink(path)
-		}
-		if err != nil {
-			return err
+	err = d.walk(".", func(e Entry) error {
+		fullName := filepath.Join(d.Root, e.Name)
+		if e.Info.Mode()&fs.ModeDevice != 0 {
+			return fmt.Errorf("%s is a device node, which a volume cannot store", fullName)
 		}
 
 		if id, isShared := sharedInode(e.Info); isShared {
@@ -90,21 +110,87 @@ func (d *Data) List() (entries []Entry, err error) {
 		}
 
 		entries = append(entries, e)
-		return refuseKey(path, e.Info)
+		return refuseKeyFrom(fullName, e.Info, func() (*os.File, error) { return d.Open(e) })
 	})
 
 	return entries, err
 }
 
-// Open opens a regular file that List has returned.
-func (d *Data) Open(e Entry) (*os.File, error) {
-	if e.Name == "." { // the root is a single file
-		return os.Open(d.Root)
+// walk visits an entry and all below it. Unlike fs.WalkDir, it accepts names that are not UTF-8.
+func (d *Data) walk(name string, visit func(Entry) error) (err error) {
+	e := Entry{Name: name}
+	e.Info, err = d.directory.Lstat(d.pathOf(e))
+	switch {
+	case err != nil:
+		return err
+	case name == "." && !os.SameFile(e.Info, d.admitted):
+		return ErrChanged
+	case name != "." && e.Info.IsDir() && os.SameFile(e.Info, d.omitted), e.Info.Mode().Type() == fs.ModeSocket:
+		return nil
+	case e.Info.Mode().Type() == fs.ModeSymlink:
+		e.Link, err = d.directory.Readlink(d.pathOf(e))
+		if err != nil {
+			return err
+		}
 	}
-	return os.OpenInRoot(d.Root, filepath.FromSlash(e.Name))
+
+	if err := visit(e); err != nil || !e.Info.IsDir() {
+		return err
+	}
+
+	children, err := d.namesIn(e)
+	if err != nil {
+		return err
+	}
+	for _, child := range children {
+		if err := d.walk(path.Join(name, child), visit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *Data) namesIn(e Entry) ([]string, error) {
+	directory, err := d.Open(e)
+	if err != nil {
+		return nil, err
+	}
+	defer directory.Close()
+
+	names, err := directory.Readdirnames(0)
+	slices.Sort(names)
+	return names, err
+}
+
+// pathOf returns the name of an entry in d.directory.
+func (d *Data) pathOf(e Entry) string { return filepath.Join(d.top, filepath.FromSlash(e.Name)) }
+
+// openFlags do not wait for a pipe that has taken the place of a file.
+const openFlags = os.O_RDONLY | syscall.O_NONBLOCK
+
+// Open opens a regular file or a directory that List has returned. It returns ErrChanged if another file has its name now.
+func (d *Data) Open(e Entry) (*os.File, error) {
+	file, err := d.directory.OpenFile(d.pathOf(e), openFlags, 0)
+	if err != nil {
+		return nil, err
+	}
+
+	// A new file can get the inode number of a deleted one.
+	info, err := file.Stat()
+	if err != nil || !os.SameFile(info, e.Info) || info.Mode().Type() != e.Info.Mode().Type() {
+		file.Close()
+		return nil, cmp.Or(err, ErrChanged)
+	}
+	return file, nil
 }
 
 // Attributes returns the extended attributes of an entry by name, including its ACLs. Outside Linux, it returns none.
 func (d *Data) Attributes(e Entry) (map[string]string, error) {
-	return attributesOf(filepath.Join(d.Root, e.Name))
+	parent, err := d.directory.OpenFile(filepath.Dir(d.pathOf(e)), openFlags, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer parent.Close()
+
+	return attributesOf(parent, filepath.Base(d.pathOf(e)))
 }

@@ -4,6 +4,7 @@ package filetree
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path"
@@ -11,6 +12,7 @@ import (
 	"runtime"
 	"slices"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 )
 
@@ -71,12 +73,23 @@ func (t *tree) add(source, target string, info fs.FileInfo) error {
 		file.Mode = workload.ModeLink | 0o777
 		file.Content = []byte(filepath.ToSlash(link))
 	default:
-		file.Content, err = os.ReadFile(source)
+		file.Content, err = contentOf(source)
 	}
 
 	t.files = append(t.files, file)
 	t.bytes += int64(len(file.Content))
 	return err
+}
+
+// contentOf reads a file whose path had no links when it was listed.
+func contentOf(path string) ([]byte, error) {
+	file, err := safepath.OpenResolved(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	return io.ReadAll(file)
 }
 
 func (t *tree) addEntries(source, target string) error {

@@ -4,6 +4,7 @@ import (
 	"crypto/ed25519"
 	"encoding/hex"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"strings"
@@ -31,11 +32,23 @@ func ParseKey(text []byte) ed25519.PrivateKey {
 // refuseKey returns an error if a file holds a key. Project.Private lists only the keys that this command could use, while a
 // checkout may also have those of CI, under any name.
 func refuseKey(path string, info fs.FileInfo) error {
+	return refuseKeyFrom(path, info, func() (*os.File, error) { return os.Open(path) })
+}
+
+// refuseKeyFrom is like refuseKey, with another way to open the file.
+func refuseKeyFrom(path string, info fs.FileInfo, open func() (*os.File, error)) error {
 	if !info.Mode().IsRegular() || info.Size() < keyFileSizeMin || info.Size() > KeyFileSizeMax {
 		return nil
 	}
 
-	text, _ := os.ReadFile(path) // a file that cannot be read cannot be sent either
+	// A file that cannot be read cannot be sent either.
+	file, err := open()
+	if err != nil {
+		return nil
+	}
+	defer file.Close()
+
+	text, _ := io.ReadAll(io.LimitReader(file, KeyFileSizeMax))
 	if ParseKey(text) == nil {
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
+	"os"
 	"strings"
 	"syscall"
 
@@ -33,7 +34,8 @@ func sharedInode(info fs.FileInfo) (id inode, isShared bool) {
 // attributeSizeMax is the kernel's limit for a value, and for a list of names.
 const attributeSizeMax = 64 << 10
 
-func attributesOf(path string) (map[string]string, error) {
+func attributesOf(parent *os.File, entry string) (map[string]string, error) {
+	path := fmt.Sprintf("/proc/self/fd/%d/%s", parent.Fd(), entry)
 	size, err := unix.Llistxattr(path, nil)
 	if size == 0 || errors.Is(err, unix.ENOTSUP) {
 		return nil, nil
@@ -42,14 +44,14 @@ func attributesOf(path string) (map[string]string, error) {
 	buffer := make([]byte, attributeSizeMax)
 	size, err = unix.Llistxattr(path, buffer)
 	if err != nil {
-		return nil, fmt.Errorf("list the extended attributes of %s: %w", path, err)
+		return nil, fmt.Errorf("list the extended attributes: %w", err)
 	}
 
 	attributes := map[string]string{}
 	for name := range strings.FieldsFuncSeq(string(buffer[:size]), func(r rune) bool { return r == 0 }) {
 		size, err := unix.Lgetxattr(path, name, buffer)
 		if err != nil {
-			return nil, fmt.Errorf("read the extended attribute %q of %s: %w", name, path, err)
+			return nil, fmt.Errorf("read the extended attribute %q: %w", name, err)
 		}
 		attributes[name] = string(buffer[:size])
 	}

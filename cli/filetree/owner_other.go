@@ -2,11 +2,14 @@
 
 package filetree
 
-import "io/fs"
+import (
+	"io/fs"
+	"os"
+)
 
 // Owner returns "" for the container's user, who also owns shared files under Docker Desktop.
 func Owner(fs.FileInfo) string { return "" }
 
 func sharedInode(fs.FileInfo) (id inode, isShared bool) { return id, false }
 
-func attributesOf(string) (map[string]string, error) { return nil, nil }
+func attributesOf(*os.File, string) (map[string]string, error) { return nil, nil }

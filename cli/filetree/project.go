@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"syscall"
 
+	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 )
 
@@ -149,8 +152,37 @@ func (p *Project) Admit(path string) error {
 	if err != nil {
 		return fmt.Errorf("cannot tell where %s leads: %w", path, err)
 	}
+	return p.admit(path, resolved, info)
+}
 
-	if err := cmp.Or(p.checkPrivate(path), refuseKey(path, info)); err != nil {
+// open admits and opens a file or a directory to send. A running container may be swapping the path with a link, so its links are
+// resolved only once. The name of the result has none.
+func (p *Project) open(path string) (*os.File, error) {
+	resolved, err := Resolve(path)
+	if err != nil {
+		return nil, err
+	}
+
+	mounts, err := hostaccess.LocalMounts()
+	if err != nil {
+		return nil, err
+	}
+	if err := mounts.RefuseOwn(resolved); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrPrivate, err)
+	}
+
+	info, err := os.Stat(resolved)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.admit(path, resolved, info); err != nil {
+		return nil, err
+	}
+	return safepath.OpenResolved(resolved)
+}
+
+func (p *Project) admit(path, resolved string, info fs.FileInfo) error {
+	if err := cmp.Or(p.checkPrivate(path), p.checkPrivate(resolved), refuseKey(path, info)); err != nil {
 		return err
 	}
 
@@ -268,20 +300,26 @@ func (p *Project) ReadFile(path string) ([]byte, error) {
 	if !info.Mode().IsRegular() || info.Size() > workload.FileSizeMax {
 		return nil, fmt.Errorf("%s must be a regular file of at most %d bytes", path, workload.FileSizeMax)
 	}
-	if err := p.Admit(path); err != nil {
+
+	file, err := p.open(path)
+	if err != nil {
 		return nil, err
 	}
+	defer file.Close()
 
-	return os.ReadFile(path)
+	return io.ReadAll(file)
 }
 
 // ReadDirectory returns the directory source and everything below it, with owners, modes and links, as it appears at
 // target. It leaves out .git, and the paths below target that other mounts hide.
 func (p *Project) ReadDirectory(source, target string, hidden []string) ([]workload.File, error) {
-	if err := p.Admit(source); err != nil {
+	directory, err := p.open(source)
+	if err != nil {
 		return nil, err
 	}
-	return read(source, target, hidden)
+	defer directory.Close()
+
+	return read(directory.Name(), target, hidden)
 }
 
 // WithLinks returns a directory and those of its entries that are links, as a list for Project.Private.

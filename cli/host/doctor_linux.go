@@ -17,6 +17,7 @@ import (
 	"colloid.net/cli/host/doctor"
 	"colloid.net/cli/host/launcher"
 	"colloid.net/cli/output"
+	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/trust/trustfile"
 	"colloid.net/ipc/api"
@@ -114,6 +115,7 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 
 	host := doctor.Host{Files: os.DirFS("/"), Port: PortDefault, Directory: paths.DefaultDirectory(a.Root, a.Variable)}
 	host.MountPolicy, _ = filepath.Abs(filepath.Join(a.Cell.Config, "mountd.policy")) // fails only without a working directory
+	host.Mounts, _ = hostaccess.LocalMounts()                                         // without them, encryption is unknown
 	if bind, err := ParseEndpoint("bind", a.Cell.Bind); err == nil {
 		host.Address, host.Port = bind.Addr(), bind.Port()
 	}
@@ -122,7 +124,7 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 		defer s.Close()
 
 		if status, err := s.Status(false); err == nil {
-			host.Running, host.Directory = true, status.Cell.StateDirectory
+			host.Running, host.Directory = true, strings.TrimSuffix(status.Cell.StateDirectory, "/meshd")
 			for _, alarm := range status.Alarms {
 				if alarm.Severity == api.Critical && alarm.Reporter == "" {
 					findings = append(findings, doctor.Result("cell", "", errors.New(output.Printable(alarm.Text)),

@@ -43,10 +43,7 @@ func (f *Fill) Scan(project *filetree.Project) error {
 	if f.IsOnHost {
 		return nil
 	}
-	return f.scan(project)
-}
 
-func (f *Fill) scan(project *filetree.Project) error {
 	f.tree, f.err = scanTree(project, f.Directory)
 	if f.err != nil {
 		f.err = fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, f.err)

@@ -20,7 +20,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
-	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
@@ -126,29 +125,18 @@ func (f *Fill) existsOn(ctx context.Context, host *client.Session) (exists bool,
 	return exists, err
 }
 
-// existsHere looks for the path on this host. The project may be untrusted and the files are read as root, so a
-// sensitive path needs the operator's confirmation, also behind a link.
+// existsHere looks for the path on this host, and returns an error if it may not be imported.
 func (f *Fill) existsHere() (bool, error) {
-	resolved, err := filetree.Resolve(f.Directory)
+	_, err := f.openHere("")
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	if err != nil {
-		return false, err
-	}
+	return err == nil, err
+}
 
-	const state = "/var/lib/colloid"
-	for _, private := range []string{filetree.ResolveNew(state), "/etc/colloid"} {
-		if workload.IsWithin(resolved, private) || workload.IsWithin(private, resolved) {
-			return false, fmt.Errorf("%s is never imported, because Colloid keeps its keys in %s", f.Directory, private)
-		}
-	}
-
-	danger := hostaccess.LocalPathDanger(f.Directory, resolved)
-	if danger != "" && !slices.Contains(f.Import.Allowed, f.Directory) {
-		return false, fmt.Errorf("%s; if you trust the project with all of %s, name that path with --allow-path", danger, f.Directory)
-	}
-	return true, nil
+// openHere opens the path on this host. state is the cell's state directory, or "" for the default.
+func (f *Fill) openHere(state string) (*filetree.Data, error) {
+	return filetree.OpenHostData(f.Directory, state, slices.Contains(f.Import.Allowed, f.Directory))
 }
 
 // runOn runs the command of fillCommand on a remote host, and passes it each line that is meant for this CLI.
@@ -210,9 +198,18 @@ func (c *volumeClient) fillFromHost(f *Fill) error {
 }
 
 func (c *volumeClient) fillFromHere(f *Fill) error {
-	everything := &filetree.Project{Root: "/", Consent: func(string) error { return nil }}
-	if err := f.scan(everything); err != nil {
+	status, err := c.session.Status(false)
+	if err != nil {
 		return err
+	}
+
+	data, err := f.openHere(strings.TrimSuffix(status.Cell.StateDirectory, "/meshd"))
+	if err != nil {
+		return err
+	}
+	f.tree, err = scanData(data)
+	if err != nil {
+		return fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, err)
 	}
 
 	// The volume may have moved during a long scan.

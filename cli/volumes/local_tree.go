@@ -40,8 +40,11 @@ func scanTree(project *filetree.Project, directory string) (*localTree, error) {
 	if err != nil {
 		return nil, err
 	}
+	return scanData(data)
+}
 
-	t := &localTree{data: data}
+func scanData(data *filetree.Data) (t *localTree, err error) {
+	t = &localTree{data: data}
 	t.entries, err = t.data.List()
 	if err != nil {
 		return nil, err
@@ -95,7 +98,7 @@ func (t *localTree) copyFile(to io.Writer, e filetree.Entry, size int64) error {
 
 	_, err = io.CopyN(to, file, size)
 	if errors.Is(err, io.EOF) {
-		return errChanged
+		return filetree.ErrChanged
 	}
 
 	return err
@@ -111,8 +114,6 @@ func (t *localTree) foreignOwner() string {
 	}
 	return ""
 }
-
-var errChanged = errors.New("the directory changed while it was copied\n  Stop the program that writes to it.")
 
 // writeArchive writes the tree as a tar archive with one top-level directory. The archive gets its end only if nothing has
 // changed since the scan, because the files of a running database would not fit together.
@@ -147,7 +148,7 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 		return a.Name == b.Name && a.Link == b.Link && isUnmodified
 	}
 	if now, err := t.data.List(); err != nil || !slices.EqualFunc(now, t.entries, isSame) {
-		return errChanged
+		return filetree.ErrChanged
 	}
 
 	return archive.Close()

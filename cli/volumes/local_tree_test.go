@@ -41,7 +41,7 @@ func TestArchiveOfChangingDirectoryFails(t *testing.T) {
 		if err := errors.Join(tree.writeArchive(io.Discard, "data"), change(filepath.Join(directory, "db"))); err != nil {
 			t.Fatal(err)
 		}
-		if err := tree.writeArchive(io.Discard, "data"); !errors.Is(err, errChanged) {
+		if err := tree.writeArchive(io.Discard, "data"); !errors.Is(err, filetree.ErrChanged) {
 			t.Errorf("a file was %s: got %v", name, err)
 		}
 	}

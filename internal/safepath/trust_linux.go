@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -24,30 +25,22 @@ func (u Users) OpenFile(path string) (*os.File, string, error) {
 		return nil, "", err
 	}
 
-	how := unix.OpenHow{
-		Flags:   unix.O_RDONLY | unix.O_CLOEXEC | unix.O_NOFOLLOW | unix.O_NONBLOCK | unix.O_NOCTTY,
-		Resolve: unix.RESOLVE_NO_SYMLINKS,
-	}
-
-	fd, err := unix.Openat2(unix.AT_FDCWD, real, &how)
-	if err == unix.ENOSYS || err == unix.EPERM { // before Linux 5.6, or under an old seccomp filter
-		fd, err = unix.Open(real, int(how.Flags), 0)
-	}
+	file, err := OpenResolved(real)
 	if err != nil {
-		return nil, "", &os.PathError{Op: "open", Path: real, Err: err}
+		return nil, "", err
 	}
 
 	var stat unix.Stat_t
-	err = unix.Fstat(fd, &stat)
+	err = unix.Fstat(int(file.Fd()), &stat)
 	if err == nil {
 		err = u.checkFile(real, &stat)
 	}
 	if err != nil {
-		unix.Close(fd)
+		file.Close()
 		return nil, "", err
 	}
 
-	return os.NewFile(uintptr(fd), real), real, nil
+	return file, real, nil
 }
 
 func (u Users) checkFile(path string, stat *unix.Stat_t) error {
@@ -208,11 +201,22 @@ func MakeDirectory(parent, name string, owner int) error {
 		return err
 	}
 
+	return handOver(above, name, owner)
+}
+
+// handOver gives a new directory to its owner. Whoever can write to the parent may have put another directory in its place.
+// An empty one does no harm, because that user could as well replace it with their own.
+func handOver(above *os.File, name string, owner int) error {
 	fd, err := unix.Openat(int(above.Fd()), name, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
-	defer unix.Close(fd)
+	directory := os.NewFile(uintptr(fd), name)
+	defer directory.Close()
+
+	if _, err := directory.Readdirnames(1); !errors.Is(err, io.EOF) {
+		return cmp.Or(err, errors.New("another directory has taken its place"))
+	}
 
 	// A file server that maps all users to one refuses both changes.
 	if err := cmp.Or(unix.Fchmod(fd, 0o755), unix.Fchown(fd, owner, owner)); err != nil && !errors.Is(err, fs.ErrPermission) {

@@ -115,3 +115,17 @@ func TestForeignOwnersAreNotTrusted(t *testing.T) {
 		t.Errorf("link: %v", err)
 	}
 }
+
+func TestASwappedDirectoryIsNotHandedOver(t *testing.T) {
+	parent := t.TempDir()
+	os.MkdirAll(parent+"/new/files", 0o700)
+	above, err := OpenDirectory(parent)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer above.Close()
+
+	if handOver(above, "new", 65534) == nil {
+		t.Error("a directory with files got another owner")
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/operator"
 )
 
@@ -47,7 +48,7 @@ func (f *Finder) Check(ctx context.Context, r Request) operator.PathProblem {
 func (f *Finder) check(ctx context.Context, r Request) operator.PathProblem {
 	if r.Grant.Prefix == "" {
 		r.Grant.Prefix = r.Path
-		if danger := dangerOf(r.Path); danger != "" {
+		if danger := f.dangerOf(r.Path); danger != "" {
 			return problemf(operator.PathSensitive, "%s", danger)
 		}
 	}
@@ -70,12 +71,20 @@ func (f *Finder) check(ctx context.Context, r Request) operator.PathProblem {
 }
 
 // dangerOf returns the reason why an untrusted container should not get a path of this host, or "".
-func dangerOf(path string) string {
-	resolved, err := resolveRootLinks(path)
+func (f *Finder) dangerOf(path string) string {
+	resolved, err := safepath.ResolveRootLinks(path)
 	if err != nil {
 		return err.Error()
 	}
-	return hostaccess.LocalPathDanger(path, resolved)
+
+	table, err := hostaccess.LocalMounts()
+	if err != nil {
+		return err.Error()
+	}
+	if err := f.admit(table, resolved); err != nil {
+		return err.Error()
+	}
+	return table.PathDanger(path, resolved)
 }
 
 // checkOwners looks for files of the host's root, which no container can change.

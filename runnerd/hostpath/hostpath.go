@@ -10,16 +10,15 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 
-	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/policy"
@@ -30,6 +29,8 @@ import (
 type Finder struct {
 	// State is runnerd's state directory.
 	State string
+	// Settings are the files and directories of host policy. Empty names are ignored.
+	Settings []string
 
 	busy sync.Map // from a path that is being looked up to a channel that is closed at the end
 }
@@ -120,7 +121,7 @@ func (f *Finder) find(r Request) ([]sandbox.Mount, error) {
 	if err := f.recordUse(r.Path); err != nil {
 		return nil, fmt.Errorf("record the use of %s: %w", r.Path, err)
 	}
-	return withNested(sandbox.Mount{Source: source, Target: r.Target, ReadOnly: r.ReadOnly, Owners: r.Grant.Owners(), NoLinks: true})
+	return f.withNested(sandbox.Mount{Source: source, Target: r.Target, ReadOnly: r.ReadOnly, Owners: r.Grant.Owners(), NoLinks: true})
 }
 
 // resolve returns the path to open. Only the links in the granted prefix are resolved.
@@ -131,72 +132,52 @@ func (f *Finder) resolve(r Request) (string, error) {
 		}
 	}
 
-	prefix, err := resolveRootLinks(r.Grant.Prefix)
+	prefix, err := safepath.ResolveRootLinks(r.Grant.Prefix)
 	if err != nil {
 		return "", err
 	}
 
-	state, err := filepath.EvalSymlinks(f.State)
+	if workload.IsSystemPath(prefix) {
+		return "", fmt.Errorf("%s leads to a system directory", r.Grant.Prefix)
+	}
+
+	table, err := hostaccess.LocalMounts()
 	if err != nil {
 		return "", err
+	}
+
+	source := prefix + strings.TrimPrefix(r.Path, r.Grant.Prefix)
+	return source, f.admit(table, source)
+}
+
+// admit returns an error if no grant can allow a path, which has no links.
+func (f *Finder) admit(table hostaccess.Mounts, path string) error {
+	if kind := table.Of(path).Type; slices.Contains(kernelFileSystems, kind) {
+		return fmt.Errorf("%s is on the kernel's file system %s, which would expose the host", path, kind)
 	}
 
 	// The state directories of all helpers are siblings.
-	isOwn := workload.IsWithin(state, prefix) || workload.IsWithin(prefix, filepath.Dir(state))
-	if isOwn || workload.IsSystemPath(prefix) {
-		return "", fmt.Errorf("%s leads to Colloid's state or to a system directory", r.Grant.Prefix)
-	}
-
-	return prefix + strings.TrimPrefix(r.Path, r.Grant.Prefix), nil
+	return table.RefuseOwn(path, append([]string{filepath.Dir(f.State)}, f.Settings...)...)
 }
 
-// resolveRootLinks resolves the links in a path that the host's root has made. One granted prefix can lie below another, so
-// any other link may be a container's. On a share, the server chooses the owner.
-func resolveRootLinks(path string) (string, error) {
-	const linksMax = 40
-
-	resolved, rest := "/", path
-	for links := 0; rest != ""; {
-		var name string
-		name, rest, _ = strings.Cut(rest, "/")
-		next := filepath.Join(resolved, name)
-
-		target := rootLink(next)
-		if target == "" || isRemote(resolved) {
-			resolved = next
-			continue
-		}
-
-		links++
-		if links > linksMax {
-			return "", fmt.Errorf("resolve %s: %w", path, unix.ELOOP)
-		}
-		if filepath.IsAbs(target) {
-			resolved = "/"
-		}
-		rest = target + "/" + rest
-	}
-
-	return resolved, nil
-}
-
-// rootLink returns the target of a link that belongs to root, or "".
-func rootLink(path string) string {
-	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_NOFOLLOW | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
-	fd, err := unix.Openat2(unix.AT_FDCWD, path, &how)
+// pin admits the file that a mount's source is now, and ties the mount to that file.
+func (f *Finder) pin(table hostaccess.Mounts, m *sandbox.Mount) error {
+	file, err := safepath.OpenMountSource(m.Source)
 	if err != nil {
-		return ""
+		return err
 	}
-	defer unix.Close(fd)
+	defer file.Close()
 
-	var info unix.Stat_t
-	if err := unix.Fstat(fd, &info); err != nil || info.Uid != 0 {
-		return ""
+	name, err := safepath.NameOf(file)
+	if err != nil {
+		return err
+	}
+	if err := f.admit(table, name); err != nil {
+		return err
 	}
 
-	var target [unix.PathMax]byte
-	size, _ := unix.Readlinkat(fd, "", target[:]) // fails for anything but a link
-	return string(target[:max(size, 0)])
+	m.Identity, err = safepath.Identity(file)
+	return err
 }
 
 func stat(path string) (info unix.Stat_t, err error) {
@@ -281,35 +262,34 @@ var kernelFileSystems = strings.Fields(`binfmt_misc bpf cgroup cgroup2 configfs 
 
 // withNested returns a mount, and one with the same settings for each mount below its source. A single recursive mount
 // would not do, because one file system that cannot be ID-mapped would leave all of them unmapped.
-func withNested(top sandbox.Mount) ([]sandbox.Mount, error) {
-	below, err := mountinfo.GetMounts(mountinfo.PrefixFilter(top.Source))
+func (f *Finder) withNested(top sandbox.Mount) ([]sandbox.Mount, error) {
+	table, err := hostaccess.LocalMounts()
 	if err != nil {
-		return nil, fmt.Errorf("list the mounts below %s: %w", top.Source, err)
+		return nil, err
 	}
-
-	types := map[string]string{}
-	for _, info := range below {
-		types[info.Mountpoint] = info.FSType // the last mount on a directory hides the others
+	if err := f.pin(table, &top); err != nil {
+		return nil, err
 	}
-	delete(types, top.Source)
 
 	mounts := []sandbox.Mount{top}
-	for _, point := range slices.Sorted(maps.Keys(types)) {
-		if slices.Contains(kernelFileSystems, types[point]) {
-			continue
-		}
-
-		// A later mount on a parent can hide a mount point.
-		_, err := stat(point)
-		isHidden := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
-		if isHidden || errors.Is(err, safepath.ErrSpecialFile) {
+	for _, below := range table.Below(top.Source) {
+		if slices.Contains(kernelFileSystems, below.Type) {
 			continue
 		}
 
 		nested := top
-		nested.Source = point
-		nested.Target += strings.TrimPrefix(point, top.Source)
-		nested.NoLinks, nested.Nested = true, true
+		nested.Source = below.Point
+		nested.Target += strings.TrimPrefix(below.Point, top.Source)
+		nested.Nested = true
+
+		err := f.pin(table, &nested)
+		isUnreachable := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
+		if isUnreachable || errors.Is(err, safepath.ErrSpecialFile) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
 		mounts = append(mounts, nested)
 	}
 

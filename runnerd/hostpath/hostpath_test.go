@@ -31,14 +31,14 @@ func request(prefix, path string) Request {
 func TestNoPathLeadsOutOfItsPrefix(t *testing.T) {
 	f, prefix, outside := newFinder(t), t.TempDir(), t.TempDir()
 	os.Symlink(outside, prefix+"/link")
-	os.Symlink("/etc", prefix+"/system")
+	os.Symlink("/usr", prefix+"/system")
 	os.Symlink(outside, prefix+"/planted")
 	unix.Mkfifo(prefix+"/pipe", 0o666)
 
 	requests := map[string]Request{
 		"a link":                     request(prefix, prefix+"/link"),
 		"a new path behind a link":   request(prefix, prefix+"/link/new"),
-		"a prefix that links to etc": request(prefix+"/system", prefix+"/system"),
+		"a prefix that links to usr": request(prefix+"/system", prefix+"/system"),
 		"a pipe":                     request(prefix, prefix+"/pipe"),
 		"another helper's state":     request(filepath.Dir(f.State)+"/meshd", filepath.Dir(f.State)+"/meshd"),
 	}

@@ -3,20 +3,16 @@ package hostpath
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/safepath"
 )
 
-// remoteFileSystems are the types, from statfs(2), whose files can be on a server.
-var remoteFileSystems = []int64{
-	unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, unix.V9FS_MAGIC, unix.FUSE_SUPER_MAGIC,
-}
-
 func isRemote(path string) bool {
-	var info unix.Statfs_t
-	return unix.Statfs(path, &info) != nil || slices.Contains(remoteFileSystems, info.Type)
+	var system unix.Statfs_t
+	return unix.Statfs(path, &system) != nil || safepath.IsRemote(&system)
 }
 
 // checkMounted returns nil if a directory is a mount point, or lies on a remote file system. Anything else may be the empty
@@ -36,7 +32,7 @@ func checkMounted(share string) error {
 	}
 
 	isMountPoint := directory.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 && system.Type != unix.AUTOFS_SUPER_MAGIC
-	if !isMountPoint && !slices.Contains(remoteFileSystems, system.Type) {
+	if !isMountPoint && !safepath.IsRemote(&system) {
 		return fmt.Errorf("the share %s is not mounted", share)
 	}
 	return nil

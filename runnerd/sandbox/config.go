@@ -68,6 +68,8 @@ type Mount struct {
 	Owners          Owners
 	NoLinks         bool // a lesser user controls Source, which must have no link on its path
 	Nested          bool // the host has mounted Source below that of another Mount; it is skipped if it cannot be reached
+	// Identity is the [safepath.Identity] that Source had when it was checked, or "". It applies with NoLinks.
+	Identity string
 }
 
 // Owners selects how the file owners of a mount appear inside.
@@ -123,7 +125,7 @@ func (c *Config) Record() record.Record {
 	for _, m := range c.Mounts {
 		for _, value := range []string{m.Source, m.Target, strconv.FormatBool(m.ReadOnly),
 			strconv.FormatBool(m.Tmpfs), strconv.FormatUint(uint64(m.SizeMiB), 10), fmt.Sprint(m.Mode),
-			fmt.Sprint(m.Owners), fmt.Sprint(m.UID), fmt.Sprint(m.GID), strconv.FormatBool(m.NoExec)} {
+			fmt.Sprint(m.Owners), fmt.Sprint(m.UID), fmt.Sprint(m.GID), strconv.FormatBool(m.NoExec), m.Identity} {
 			r.Add("mount", value)
 		}
 		if m.NoLinks {
@@ -190,11 +192,11 @@ func ParseRecord(r record.Record) (*Config, error) {
 	}
 
 	mounts, files := r["mount"], r["file"]
-	if len(mounts)%10 != 0 || len(files)%6 != 0 {
+	if len(mounts)%11 != 0 || len(files)%6 != 0 {
 		return nil, errors.New("sandbox: the configuration has an incomplete mount or file")
 	}
 
-	for ; len(mounts) > 0; mounts = mounts[10:] {
+	for ; len(mounts) > 0; mounts = mounts[11:] {
 		size, _ := strconv.ParseUint(mounts[4], 10, 32)
 		mode, _ := strconv.ParseUint(mounts[5], 10, 12)
 		owners, _ := strconv.ParseUint(mounts[6], 10, 2)
@@ -203,7 +205,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 		c.Mounts = append(c.Mounts, Mount{Source: mounts[0], Target: mounts[1], ReadOnly: mounts[2] == "true",
 			Tmpfs: mounts[3] == "true", SizeMiB: uint32(size), Mode: uint32(mode), Owners: Owners(owners),
 			UID: uint16(uid), GID: uint16(gid), NoExec: mounts[9] == "true", NoLinks: slices.Contains(r["no_links"], mounts[0]),
-			Nested: slices.Contains(r["nested"], mounts[1])})
+			Nested: slices.Contains(r["nested"], mounts[1]), Identity: mounts[10]})
 	}
 
 	for ; len(files) > 0; files = files[6:] {

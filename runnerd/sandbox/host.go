@@ -111,6 +111,14 @@ func (m Mount) copySource(attributes uint64) (*os.File, error) {
 	}
 	defer source.Close()
 
+	identity, err := safepath.Identity(source)
+	if err != nil {
+		return nil, err
+	}
+	if m.Identity != "" && identity != m.Identity {
+		return nil, fmt.Errorf("%s has been replaced since it was checked", m.Source)
+	}
+
 	return copyMount(int(source.Fd()), "", attributes)
 }
 

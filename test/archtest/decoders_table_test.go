@@ -9,7 +9,7 @@ var unfuzzed = map[string]string{
 	"internal/helper checkFormat":              "only compares the text with a constant",
 	"cli/cluster readUsage":                    "passes the frames to attach.ParseUsage, which is fuzzed",
 	"cli/volumes Fill.runOn":                   "only compares lines with two constants",
-	"internal/hostaccess LocalPathDanger":      "splits the lines of /etc/passwd, which only root can write",
+	"internal/hostaccess Mounts.PathDanger":    "splits the lines of /etc/passwd, which only root can write",
 	"cli/filetree read":                        "copies bytes unparsed",
 	"cli/filetree Project.ReadFile":            "copies bytes unparsed",
 	"cli/filetree Project.ReadDirectory":       "copies bytes unparsed",

@@ -81,16 +81,21 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	f.expect(2, "colloid apply --build --wait", "x-colloid: {replicate: [/mnt/nas, /opt/appdata, /srv/scans]}", "SYS_ADMIN is dropped")
 	f.write("compose.yaml", mediaProject+"x-colloid: {replicate: [/opt/appdata], share: [/mnt/nas], host: {host2: [/srv/scans]}}\n")
 
-	advice := f.expect(2, "colloid apply --build --wait", "--import-from HOST", "map all users to one", "keep databases off")
+	advice := f.expect(2, "colloid apply --build --wait", "--import-from HOST", "map all users to one", "keep databases off", "chown on the host")
 	commands := regexp.MustCompile(`(?m)^ +colloid cluster policy add .*`).FindAllString(advice, -1)
 	if len(commands) != 1 {
 		t.Fatalf("want one command, got:\n%s", advice)
 	}
-	f.expect(1, commands[0], "This cannot be undone")
 	f.shell(commands[0]+" --yes", "On every host, project media may read everything in /mnt/nas/films", "On host2, project media may read and change")
 	f.on(f.host(1), "! grep scans /etc/colloid/runnerd.policy")
+	f.on(f.host(2), "test $(stat -c %u /srv/scans/in) = 0; chown -hR --from=0 65534 /srv/scans/in; chown -hR --from=:0 :65534 /srv/scans/in")
 
 	f.expect(2, "colloid apply --build --import-from host2", "/opt/appdata/tv does not exist on host2")
+
+	f.on(f.host(2), "mkdir -p /opt/appdata/tv; mount --bind /var/lib/colloid/meshd /opt/appdata/tv; mount --bind /etc/colloid /srv/scans/in")
+	f.expect(2, "colloid apply --build --import-from host2", "/opt/appdata/tv would expose Colloid's", "/srv/scans/in would expose Colloid's")
+	f.on(f.host(2), "umount /opt/appdata/tv /srv/scans/in")
+
 	before := provisioning{f}.sentBytes()
 	t.Log(advice, f.shell("colloid apply --build --import-from host3 --wait", "is synchronous", "imported /opt/appdata/tv"))
 	if sent := (provisioning{f}).sentBytes() - before; sent > 10_000_000 {

@@ -43,7 +43,7 @@ var mutants = []mutant{
 	{
 		name:  "neighbour-volume-gets-the-checkouts-token",
 		file:  "cli/filetree/data.go",
-		edits: []edit{{"return fs.SkipDir", "return nil"}},
+		edits: []edit{{"os.SameFile(e.Info, d.omitted)", "false"}},
 		suite: suite{"cli/volumes", "TestDataHasNoCredentialsOfTheCheckout"},
 	},
 	{

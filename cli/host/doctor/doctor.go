@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/cli/host/requirements"
+	"colloid.net/internal/hostaccess"
 )
 
 // Levels of a Finding.
@@ -60,6 +61,7 @@ type Host struct {
 	Running   bool       // a cell is running, so Port is rightly in use
 
 	MountPolicy string // the absolute path of mountd's policy
+	Mounts      hostaccess.Mounts
 }
 
 // report adds a finding to the current check.

@@ -7,10 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"github.com/moby/sys/mountinfo"
-
-	"colloid.net/internal/workload"
 )
 
 // What the check of encryption can observe about a device.
@@ -23,13 +19,11 @@ const (
 
 // encryption says whether the places that have secrets lie on dm-crypt. It never warns, because that is the operator's choice.
 func (h Host) encryption(report) string {
-	mounts, _ := mountinfo.GetMountsFromReader(strings.NewReader(h.text("proc/self/mountinfo")), nil) // without them, all is unknown
-
 	// Each daemon's directory can have a disk of its own.
-	state := h.encryptionOfFile(mounts, h.Directory)
+	state := h.encryptionOfFile(h.Directory)
 	entries, _ := fs.ReadDir(h.Files, strings.TrimPrefix(h.Directory, "/")) // needs root
 	for _, entry := range entries {
-		state = append(state, h.encryptionOfFile(mounts, path.Join(h.Directory, entry.Name()))...)
+		state = append(state, h.encryptionOfFile(path.Join(h.Directory, entry.Name()))...)
 	}
 
 	var swap []string
@@ -38,13 +32,13 @@ func (h Host) encryption(report) string {
 		_, _ = fmt.Sscan(line, &name, &kind) // a short line matches no case
 		switch kind {
 		case "file":
-			swap = append(swap, h.encryptionOfFile(mounts, name)...)
+			swap = append(swap, h.encryptionOfFile(name)...)
 		case "partition":
 			swap = append(swap, h.encryptionOfDevice("sys/class/block/"+path.Base(name))...)
 		}
 	}
 
-	policy := h.encryptionOfFile(mounts, path.Dir(h.MountPolicy))
+	policy := h.encryptionOfFile(path.Dir(h.MountPolicy))
 	return fmt.Sprintf("state: %s; policy: %s; swap: %s", weakest(state), weakest(policy), weakest(swap))
 }
 
@@ -58,16 +52,9 @@ func weakest(observations []string) string {
 }
 
 // encryptionOfFile returns an observation for each device that stores a file.
-func (h Host) encryptionOfFile(mounts []*mountinfo.Info, file string) []string {
-	file = withoutLinks(file)
-	mount := new(mountinfo.Info)
-	for _, m := range mounts {
-		if workload.IsWithin(file, m.Mountpoint) && len(m.Mountpoint) >= len(mount.Mountpoint) {
-			mount = m
-		}
-	}
-
-	switch mount.FSType {
+func (h Host) encryptionOfFile(file string) []string {
+	mount := h.Mounts.Of(withoutLinks(file))
+	switch mount.Type {
 	case "tmpfs":
 		return []string{inMemory}
 	case "btrfs": // it can span devices, and its own device number is that of none
@@ -76,7 +63,7 @@ func (h Host) encryptionOfFile(mounts []*mountinfo.Info, file string) []string {
 			return h.encryptionOfDevicesIn(path.Dir(found[0]))
 		}
 	}
-	return h.encryptionOfDevice(fmt.Sprintf("sys/dev/block/%d:%d", mount.Major, mount.Minor))
+	return h.encryptionOfDevice("sys/dev/block/" + mount.Device)
 }
 
 // encryptionOfDevice follows a device, given by its directory in sysfs, down through LVM and RAID.

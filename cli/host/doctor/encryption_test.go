@@ -1,31 +1,33 @@
 package doctor
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"colloid.net/internal/hostaccess"
 )
 
 func TestEncryptionIsReportedOnlyWhereItCoversEverything(t *testing.T) {
 	const (
-		root   = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
-		onLUKS = "2 1 254:0 / /state rw - ext4 /dev/dm-0 rw\n"
+		root   = "1 0 8:1 / ext4 /dev/sda1\n"
+		onLUKS = "2 1 254:0 /state ext4 /dev/dm-0\n"
 	)
 
 	for _, test := range []struct{ mounts, swaps, want string }{
 		{"", "", "state: not encrypted; policy: not encrypted; swap: none"},
 		{onLUKS, "/state/swap file", "state: encrypted; policy: not encrypted; swap: encrypted"},
-		{onLUKS + "3 1 254:0 /etc /policy rw - ext4 /dev/dm-0 rw", "/dev/zram0 partition", "policy: encrypted; swap: in memory"},
-		{onLUKS + "3 2 8:1 /blocks /state/blockd rw - ext4 /dev/sda1 rw", "", "state: not encrypted"},
-		{"2 1 254:1 / /state rw - ext4 /dev/lvm rw", "", "state: encrypted"},
-		{"2 1 254:2 / /state rw - ext4 /dev/integrity rw", "", "state: not encrypted"},
-		{"2 1 0:40 / /state rw - btrfs /dev/dm-0 rw", "", "state: not encrypted"},
-		{"2 1 0:41 / /state rw - zfs tank rw", "", "state: unknown"},
+		{onLUKS + "3 1 254:0 /policy ext4 /dev/dm-0", "/dev/zram0 partition", "policy: encrypted; swap: in memory"},
+		{onLUKS + "3 2 8:1 /state/blockd ext4 /dev/sda1", "", "state: not encrypted"},
+		{"2 1 254:1 /state ext4 /dev/lvm", "", "state: encrypted"},
+		{"2 1 254:2 /state ext4 /dev/integrity", "", "state: not encrypted"},
+		{"2 1 0:40 /state btrfs /dev/dm-0", "", "state: not encrypted"},
+		{"2 1 0:41 /state zfs tank", "", "state: unknown"},
 		{"", "/dev/dm-0 partition\n/dev/sda1 partition", "swap: not encrypted"},
 	} {
 		files := fstest.MapFS{}
 		for name, content := range map[string]string{
-			"proc/self/mountinfo":             root + test.mounts,
 			"proc/swaps":                      "Filename Type Size Used Priority\n" + test.swaps,
 			"state/blockd/volume":             "",
 			"sys/class/block/sda1/dev":        "8:1",
@@ -43,6 +45,12 @@ func TestEncryptionIsReportedOnlyWhereItCoversEverything(t *testing.T) {
 		}
 
 		h := Host{Files: files, Directory: "/state", MountPolicy: "/policy/mountd.policy"}
+		for line := range strings.Lines(root + test.mounts) {
+			var m hostaccess.Mount
+			fmt.Sscan(line, &m.ID, &m.Parent, &m.Device, &m.Point, &m.Type, &m.Source)
+			h.Mounts = append(h.Mounts, m)
+		}
+
 		got := h.encryption(func(_, text, _ string) { t.Errorf("got the warning %q", text) })
 		if !strings.Contains(got, test.want) {
 			t.Errorf("%+v: got %q", test, got)

@@ -115,8 +115,14 @@ const chownEntriesMax = 1 << 20
 // chownTree changes ownership without following symlinks. It rejects hard-linked files, which may also exist outside
 // the tree.
 func chownTree(root string, id *Identity, recursive bool) error {
+	tree, err := os.OpenRoot(root) // the old owner may swap a directory with a link meanwhile
+	if err != nil {
+		return err
+	}
+	defer tree.Close()
+
 	entries := 0
-	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+	return fs.WalkDir(tree.FS(), ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -130,11 +136,11 @@ func chownTree(root string, id *Identity, recursive bool) error {
 			return err
 		}
 		if info.Mode().IsRegular() && info.Sys().(*syscall.Stat_t).Nlink > 1 {
-			return fmt.Errorf("%s has several hard links: remove it", path)
+			return fmt.Errorf("%s has several hard links: remove it", filepath.Join(root, path))
 		}
 
-		err = os.Lchown(path, int(id.User), int(id.Group))
-		isSubdirectory := entry.IsDir() && path != root
+		err = tree.Lchown(path, int(id.User), int(id.Group))
+		isSubdirectory := entry.IsDir() && path != "."
 		if err == nil && isSubdirectory && !recursive {
 			return fs.SkipDir
 		}

@@ -1,0 +1,48 @@
+package filetree
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+
+	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/safepath"
+)
+
+// OpenHostData admits an absolute path of this host for an import. The files are read as root for a project that may be
+// untrusted, so the rules are those for mounting a path. A sensitive path needs isConfirmed.
+//
+// state is the cell's state directory, or "" for the default. The error is fs.ErrNotExist if the path is missing.
+func OpenHostData(path, state string, isConfirmed bool) (*Data, error) {
+	resolved, err := safepath.ResolveRootLinks(path)
+	if err != nil {
+		return nil, err
+	}
+
+	file, err := safepath.OpenMountSource(resolved)
+	if errors.Is(err, syscall.ELOOP) {
+		return nil, fmt.Errorf("%s leads through a symbolic link that a container may have made\n"+
+			"  If the link is yours, mount the path that it points to.", path)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	name, err := safepath.NameOf(file)
+	if err != nil {
+		return nil, err
+	}
+	mounts, err := hostaccess.LocalMounts()
+	if err != nil {
+		return nil, err
+	}
+
+	if err := mounts.RefuseOwn(name, state); err != nil {
+		return nil, fmt.Errorf("cannot import %s: %w", path, err)
+	}
+	if danger := mounts.PathDanger(path, name); danger != "" && !isConfirmed {
+		return nil, fmt.Errorf("%s; if you trust the project with all of %s, name that path with --allow-path", danger, path)
+	}
+	return dataOf(file)
+}

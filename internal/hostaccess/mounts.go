@@ -1,0 +1,77 @@
+package hostaccess
+
+import (
+	"path"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/workload"
+)
+
+// Mount is an entry of the mount table; see proc_pid_mountinfo(5).
+type Mount struct {
+	ID, Parent int
+	Device     string // MAJOR:MINOR, which identifies the file system
+	Root       string // the directory of that file system that appears at Point
+	Point      string
+	Type       string
+	Source     string
+}
+
+// Mounts is a mount table. A directory has a name for each mount that shows it, so a rule about names must look at all of them.
+//
+// The methods take clean absolute paths without links, which need not exist.
+type Mounts []Mount
+
+// Of returns the mount in which a path lies, or the zero value.
+func (t Mounts) Of(name string) Mount {
+	above := slices.DeleteFunc(slices.Clone(t), func(m Mount) bool { return !workload.IsWithin(name, m.Point) })
+	slices.SortStableFunc(above, func(a, b Mount) int { return len(a.Point) - len(b.Point) })
+	if len(above) == 0 {
+		return Mount{}
+	}
+
+	// Descend as the kernel does. The longest mount point would be wrong if a later mount on a parent directory hides it.
+	current := above[0]
+	for range above {
+		if next := slices.IndexFunc(above, func(m Mount) bool { return m.Parent == current.ID && m.ID != current.ID }); next >= 0 {
+			current = above[next]
+		}
+	}
+	return current
+}
+
+// Below returns the mounts that are visible below a path, parents first.
+func (t Mounts) Below(name string) (below Mounts) {
+	for _, m := range t {
+		if m.Point != name && workload.IsWithin(m.Point, name) && t.Of(m.Point) == m {
+			below = append(below, m)
+		}
+	}
+
+	slices.SortFunc(below, func(a, b Mount) int { return strings.Compare(a.Point, b.Point) })
+	return below
+}
+
+// names returns a path, and every other path at which some of the files at or below it appear.
+func (t Mounts) names(name string) []string {
+	top := t.Of(name)
+	top.Root = rebase(name, top.Point, top.Root)
+
+	names := []string{name}
+	for _, part := range append(t.Below(name), top) {
+		for _, other := range t {
+			switch {
+			case other.Device != part.Device || other.ID == part.ID:
+			case workload.IsWithin(part.Root, other.Root):
+				names = append(names, rebase(part.Root, other.Root, other.Point))
+			case workload.IsWithin(other.Root, part.Root):
+				names = append(names, other.Point)
+			}
+		}
+	}
+	return names
+}
+
+// rebase replaces the directory from at the beginning of a path.
+func rebase(name, from, to string) string { return path.Join(to, strings.TrimPrefix(name, from)) }
