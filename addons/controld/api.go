@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"io"
@@ -58,11 +57,8 @@ func (m *Member) serve(listener net.Listener) io.Closer {
 	return server
 }
 
-// mayConnect accepts members and admitted cells. A cell's ID is the start of its key.
-func (m *Member) mayConnect(key trust.Key) bool {
-	heads, id := m.roster().Heads, hex.EncodeToString(key[:8])
-	return heads[trust.PrefixAdmit+id] != nil && heads[trust.PrefixRevoke+id] == nil || m.isPeer(key)
-}
+// mayConnect accepts members and admitted cells.
+func (m *Member) mayConnect(key trust.Key) bool { return m.roster().Admits(key) || m.isPeer(key) }
 
 func route(mux *http.ServeMux, path string, limit int64, handle func(*http.Request, []byte) (any, error)) {
 	mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {

@@ -131,7 +131,10 @@ func (p *testPlane) declare(subject string, value []byte) {
 
 var testCell = trusttest.Key("cell").String()[:16]
 
-func (p *testPlane) admit() { p.declare(trust.PrefixAdmit+testCell, []byte("admitted")) }
+func (p *testPlane) admit() {
+	key := trusttest.Key("cell")
+	p.declare(trust.PrefixAdmit+testCell, key[:])
+}
 
 func (p *testPlane) setMembers(names ...string) {
 	p.must(p.put(trusttest.ControlRoster(1, p.ledger().Epoch+1, p.id, names...)...))

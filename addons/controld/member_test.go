@@ -217,3 +217,14 @@ func FuzzParsePolicy(f *testing.F) {
 		}
 	})
 }
+
+func TestOnlyTheWholeKeyOfAnAdmittedCellConnects(t *testing.T) {
+	p := newTestPlane(t, "a")
+	key := trusttest.Key("cell")
+	p.await("the admission", func() bool { return p.members["a"].mayConnect(key) })
+
+	key[len(key)-1]++
+	if p.members["a"].mayConnect(key) {
+		t.Error("another key with the cell's ID may connect")
+	}
+}

@@ -677,6 +677,14 @@ func (l *Store) remember(s *Statement) {
 	}
 }
 
+// Admits reports whether an admin has admitted the cell with a key, and has not revoked it. The subjects of those statements
+// have only the cell's ID, which is the first 64 bits of the key.
+func (l *Store) Admits(cell Key) bool {
+	id := fmt.Sprintf("%x", cell[:8])
+	hasKey := func(s *Statement) bool { return bytes.Equal(s.Value, cell[:]) }
+	return slices.ContainsFunc(l.Heads[PrefixAdmit+id], hasKey) && l.Heads[PrefixRevoke+id] == nil
+}
+
 // Permits returns nil if an encoded spec may start: it is a head, its rollback revision or a scheduled run of it.
 func (l *Store) Permits(key string, raw []byte) error {
 	heads, digest := l.Heads[key], Digest(sha256.Sum256(raw))

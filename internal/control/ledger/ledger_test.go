@@ -106,7 +106,13 @@ func TestOnlyAdmittedCellsReport(t *testing.T) {
 
 	report.Sign(testKey)
 	check(report, "not admitted")
-	roster.Add(trusttest.Sign(roster, "admin", trust.PrefixAdmit+report.Cell().String(), []byte("yes")))
+
+	sameID := report.Signer
+	sameID[len(sameID)-1]++
+	roster.Add(trusttest.Sign(roster, "admin", trust.PrefixAdmit+report.Cell().String(), sameID[:]))
+	check(report, "not admitted")
+
+	roster.Add(trusttest.Sign(roster, "admin", trust.PrefixAdmit+report.Cell().String(), report.Signer[:]))
 	check(report, "")
 	other := report
 	other.Plane[0]++

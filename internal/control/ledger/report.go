@@ -56,7 +56,7 @@ func (r Report) Verify(roster *trust.Store) error {
 		return errors.New("the report's signature is invalid")
 	case r.Plane != roster.Control().Plane:
 		return errors.New("the report is for another control plane")
-	case roster.Heads[trust.PrefixAdmit+cell] == nil || roster.Heads[trust.PrefixRevoke+cell] != nil:
+	case !roster.Admits(r.Signer):
 		return fmt.Errorf("cell %s is revoked or not admitted", cell)
 	}
 
