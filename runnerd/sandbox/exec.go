@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"unicode"
 
 	"golang.org/x/sys/unix"
 
@@ -319,6 +320,7 @@ func forkReaper(environment []string, id Identity, directory string, standard [3
 }
 
 // relay passes a client's signals to its reaper, and the reaper's two messages back. If either hangs up, so does the other.
+// The container may have taken the reaper over, so the client gets only well-formed messages.
 func (p *monitor) relay(client *net.UnixConn, reaper *os.File) {
 	defer client.Close()
 	defer reaper.Close()
@@ -330,17 +332,50 @@ func (p *monitor) relay(client *net.UnixConn, reaper *os.File) {
 			if signal == "" {
 				return
 			}
-			fmt.Fprint(reaper, signal)
+			offer(reaper, signal)
 		}
 	}()
 
-	const notStarted = "error cannot start a process in the container, which may have reached its limit of processes or memory"
-	fmt.Fprint(client, cmp.Or(nextMessage(reaper), notStarted))
+	last := nextMessage(reaper)
+	if last == "ok" {
+		fmt.Fprint(client, "ok")
+		last = checkedExit(nextMessage(reaper))
+	} else {
+		last = checkedRefusal(last)
+	}
 
-	const killed = "exit 137" // as when the container has exited
-	exit := cmp.Or(nextMessage(reaper), killed)
 	p.execs.Add(-1)
-	fmt.Fprint(client, exit)
+	fmt.Fprint(client, last)
+}
+
+// offer sends a message to a reaper, unless that has stopped reading. Waiting for it would hide that the client has hung up.
+func offer(reaper *os.File, message string) {
+	if raw, err := reaper.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.Send(int(fd), []byte(message), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) })
+	}
+}
+
+// checkedExit returns the message for the client of a process that has ended.
+func checkedExit(message string) string {
+	code, err := parseExit(message)
+	if err != nil {
+		code = 128 + int(unix.SIGKILL) // as when the container has exited
+	}
+	return "exit " + strconv.Itoa(code)
+}
+
+// checkedRefusal returns the message for the client of a process that has not started. Its text reaches logs and terminals.
+func checkedRefusal(message string) string {
+	if !strings.HasPrefix(message, "error ") {
+		return "error cannot start a process in the container, which may have reached its limit of processes or memory"
+	}
+
+	return strings.Map(func(c rune) rune {
+		if unicode.IsPrint(c) {
+			return c
+		}
+		return '?'
+	}, message)
 }
 
 // nextMessage returns the next message of a connection, or "" at its end.

@@ -80,6 +80,8 @@ const ArgumentInit = "init"
 
 // InitMain is the minimal init of Config.Init: it starts the program, forwards signals and reaps orphans. It has no
 // more privileges than the program, and returns the program's exit code.
+//
+// It does not call Conceal, because it has only the program's own descriptors, and images write their logs to /proc/1/fd/1.
 func InitMain(path string, arguments []string) int {
 	HearSignals()
 	pid, err := syscall.ForkExec(path, arguments, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}})
@@ -143,11 +145,20 @@ func (p *Program) find(directory string) (string, error) {
 	return "", fmt.Errorf("the image has no program %.100q in PATH %.100q", name, path)
 }
 
+// Conceal keeps a container from opening this process's memory, descriptors and executable in /proc. Each exec undoes that, so a
+// program that is started inside a container is exposed until its own call.
+func Conceal() error {
+	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
+		return fmt.Errorf("clear the dumpable flag: %w", err)
+	}
+	return nil
+}
+
 // confine applies the restrictions that everything started from this thread inherits.
 func confine(c *Config, limits []Limit) error {
 	// The container must not reach the descriptors of a child that has not yet called exec.
-	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
-		return fmt.Errorf("clear the dumpable flag: %w", err)
+	if err := Conceal(); err != nil {
+		return err
 	}
 
 	unix.Umask(0o022)

@@ -78,6 +78,9 @@ func ReaperMain() int {
 }
 
 func startBelowReaper() (pid, pidfd int, err error) {
+	if err := Conceal(); err != nil {
+		return 0, 0, err
+	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return 0, 0, fmt.Errorf("become a subreaper: %w", err)
 	}

@@ -176,6 +176,10 @@ func CopyMain(arguments []string) int {
 }
 
 func copyFiles(direction, rootPath, path string) error {
+	if err := sandbox.Conceal(); err != nil {
+		return err
+	}
+
 	asked, base := path, filepath.Base(filepath.Clean(path)) // keep the requested name, even for a symlink
 	if rootPath == "/" {
 		// In a container, symlinks may point anywhere.

@@ -52,3 +52,18 @@ func TestExecLeavesNoOrphanToTheService(t *testing.T) {
 		t.Errorf("exit code %d, %v: %s\n%s", code, err, output, ps())
 	}
 }
+
+func TestContainerCannotInspectAReaper(t *testing.T) {
+	t.Parallel()
+	b := newBox(t)
+	if err := b.start(); err != nil {
+		t.Fatal(err)
+	}
+
+	b.config.Arguments = []string{"sh", "-c", `cd /proc/$PPID && grep -q reaper cmdline || exit 1
+		for name in exe environ mem; do (: <$name) 2>/dev/null && echo $name; done
+		readlink fd/3; true`}
+	if code, output, err := Run(b.config, nil, time.Minute); code != 0 || err != nil || output != "" {
+		t.Errorf("exit code %d, %v; the container reaches %q", code, err, output)
+	}
+}
