@@ -228,6 +228,8 @@ func withVolumes(status *api.Status, cell string, pinned []string) (staying, int
 
 		if v.Owner == cell && !canMove {
 			staying = append(append(staying, v.Name), v.Workloads...)
+		} else if v.Owner == cell && isStranded(status, v) {
+			staying = append(staying, v.Name)
 		} else if losesMajority(v, cell) {
 			staying = append(staying, v.Name)
 			interruptions = append(interruptions, "volume "+v.Name+" has no majority, so its workloads can pause")
@@ -245,6 +247,22 @@ func withVolumes(status *api.Status, cell string, pinned []string) (staying, int
 		}
 	}
 	return staying, interruptions
+}
+
+// isStranded reports whether nothing runs on a volume, and one of its workloads fits on no host. A drain may then find no new
+// owner, and a reboot interrupts nothing.
+func isStranded(status *api.Status, v api.VolumeStatus) (fitsNowhere bool) {
+	for _, w := range status.Workloads {
+		if !slices.Contains(v.Workloads, w.Key) {
+			continue
+		}
+		if here, _ := countInstances(w, v.Owner); here > 0 {
+			return false
+		}
+		fitsNowhere = fitsNowhere || w.State == api.WorkloadUnsatisfied
+	}
+
+	return fitsNowhere
 }
 
 // losesMajority reports whether a volume needs a cell even after another has become its owner. A single vote moves with the owner,
@@ -358,6 +376,11 @@ func checkReplicated(status *api.Status) error {
 
 // isReplicated also looks at the replicas, because the state of a stopped or unused volume does not depend on them.
 func isReplicated(v api.VolumeStatus) bool {
+	// No host has created the volume, for instance because its workload fits nowhere. A reboot puts no data at risk.
+	if v.Owner == "" && len(v.Replicas) == 0 {
+		return true
+	}
+
 	isMissing := func(r api.VolumeReplica) bool {
 		isBehind := v.Replication == api.ReplicationSync && !r.Current
 		isDown := !r.Reachable || r.Offline

@@ -61,3 +61,26 @@ func TestARebootWaitsOnlyForOurOwnDNSRecords(t *testing.T) {
 		}
 	}
 }
+
+// A deploy key can give a preview a constraint that no host meets.
+func TestAWorkloadThatFitsNowhereDoesNotHoldUpAReboot(t *testing.T) {
+	status := &api.Status{Volumes: []api.VolumeStatus{
+		{Name: "preview-0", State: api.VolumeStarting, Workloads: []string{"stateful.preview"}},
+	}}
+	if err := checkReplicated(status); err != nil {
+		t.Error(err)
+	}
+
+	status.Volumes[0].Replicas = []api.VolumeReplica{{Cell: "a", Member: true, Reachable: true}}
+	if checkReplicated(status) == nil {
+		t.Error("a volume that has only its first replica counts as replicated")
+	}
+
+	// The volume may be older than the constraint.
+	status.Volumes[0].Owner = "a"
+	status.Cells = []api.CellInfo{{ID: "a", State: api.MemberAlive}, {ID: "b", State: api.MemberAlive}}
+	status.Workloads = []api.WorkloadStatus{{Key: "stateful.preview", State: api.WorkloadUnsatisfied}}
+	if staying, interruptions := withVolumes(status, "a", nil); !slices.Contains(staying, "preview-0") || len(interruptions) > 0 {
+		t.Errorf("the drain leaves only %q, with the interruptions %q", staying, interruptions)
+	}
+}
