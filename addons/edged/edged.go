@@ -273,11 +273,10 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 		return err
 	}
 
-	// A broken policy admits no new hosts. A new path of a known host is admitted, because it may restrict access.
+	// A broken policy admits no new hosts. A new route of a known host is admitted, because it may restrict access.
 	if d.file.Err() != nil && d.started {
 		config.Routes = slices.DeleteFunc(config.Routes, func(r api.Route) bool {
-			isKnown := slices.ContainsFunc(d.routes, func(served api.Route) bool { return served.Host == r.Host })
-			return !isKnown && r.Kind != api.RouteAuth
+			return !servesHost(d.routes, r.Host) && r.Kind != api.RouteAuth
 		})
 	}
 
@@ -311,6 +310,12 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 	}
 
 	return err
+}
+
+// servesHost reports whether any of some routes gets requests for a host, if only through a wildcard.
+func servesHost(routes []api.Route, host string) bool {
+	_, parent, _ := strings.Cut(host, ".")
+	return slices.ContainsFunc(routes, func(r api.Route) bool { return r.Host == host || r.Host == "*."+parent })
 }
 
 // followEdges updates the answer of the health URL, and the records in DNS.

@@ -90,16 +90,53 @@ func TestTunnelIsTrustedByItsName(t *testing.T) {
 	cell := n.Cells[0]
 
 	n.registry.Push(t, "web:1", debimage.Nginx(t, `server { listen 80; return 200 "$http_x_real_ip $http_x_forwarded_proto"; }`))
-	web := "spread web { image " + n.in("web:1") + "; ingress shop.test port=80 tls=local }\n"
+	web := "spread web { image " + n.in("web:1") + "; ingress shop.test port=80 tls=local\n" +
+		"ingress wiki.test port=80 tls=none allow=workload=tunnel }\n"
 	n.run(cell, 0, "apply", "--wait", "-f", n.file(web+n.idle("spread tunnel", 0, "network own")+n.idle("spread other", 0)))
 
-	for workload, want := range map[string]string{"tunnel": "198.51.100.7 https", "other": "308"} {
-		result, err := cell.Run(t.Context(), "exec", workload, "--", "wget", "-SqO-", "--header", "Host: shop.test",
+	for visit, want := range map[string]string{
+		"tunnel shop.test": "198.51.100.7 https", "other shop.test": "308",
+		"tunnel wiki.test": "198.51.100.7 https", "other wiki.test": "403",
+	} {
+		workload, host, _ := strings.Cut(visit, " ")
+		result, err := cell.Run(t.Context(), "exec", workload, "--", "wget", "-SqO-", "--header", "Host: "+host,
 			"--header", "X-Forwarded-For: 198.51.100.7", "--header", "X-Forwarded-Proto: https", "http://edge.colloid.internal")
 		if !strings.Contains(result.Output+result.Errors, want) {
-			t.Errorf("%s: got %+v and %v, want %s", workload, result, err, want)
+			t.Errorf("%s: got %+v and %v, want %s", visit, result, err, want)
 		}
 	}
+}
+
+func TestGuardOutlastsAFailedUpdate(t *testing.T) {
+	testenv.Full(t)
+	signChanges(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 1, Helpers: []string{"edged"}, HelperPolicies: map[string]string{"edged": edgePolicy}}, nil)
+	cell := n.Cells[0]
+
+	n.registry.Push(t, "sso:1", debimage.Nginx(t, `server { listen 80; return 401; }`))
+	n.registry.Push(t, "web:1", debimage.Nginx(t, `server { listen 80; return 200 "old <$http_remote_user>"; }`))
+	n.registry.Push(t, "web:2", debimage.Nginx(t, `broken;`))
+	n.registry.Push(t, "web:3", debimage.Nginx(t, `server { listen 80; return 200 new; }`))
+	apply := func(image, guard string) error {
+		const format = "spread sso { image %s; port 80 }\n" +
+			"spread web { image %s; ingress shop.test port=80 tls=none %s; ingress shop.test/hooks port=80 tls=none }"
+		_, err := cell.Command(t.Context(), "apply", "--wait", "-f", n.file(fmt.Sprintf(format, n.in("sso:1"), n.in(image), guard)))
+		return err
+	}
+	visit := func(path, want string) error {
+		return getFrom(n.Outside, cell.Address.String(), "80", path+" HTTP/1.0\r\nHost: shop.test\r\nRemote-User: boss\r\nX:", want)
+	}
+
+	n.check(apply("web:1", "forward_auth=sso:80/ auth_headers=Remote-User"))
+	if apply("web:2", "") == nil {
+		t.Fatal("the broken update has succeeded")
+	}
+	n.check(visit("/", " 401 "))
+	n.check(visit("/hooks", "old <>"))
+
+	n.check(apply("web:3", ""))
+	n.eventually("the guard to go", func() error { return visit("/", "new") })
 }
 
 var policyAdvice = regexp.MustCompile("colloid cluster policy add [^`\n]*")

@@ -88,13 +88,14 @@ func (l lineage) guardedLines() (lines []workload.Ingress) {
 	return lines
 }
 
-// isBypassedBy reports whether a route leads to the instances in a way that is newer than their guards.
+// isBypassedBy reports whether a route leads to the instances in a new way, although some of their pages were guarded or had no route.
 func (l lineage) isBypassedBy(route workload.Ingress) bool {
+	exposesPort := func(line workload.Ingress) bool { return line.Port == route.Port && line.Path == strippedPrefix(line) }
 	for _, spec := range l {
 		if route.IsAnsweredByEdge() || leadsAlike(spec.Ingress, route) {
 			return false
 		}
-		if slices.ContainsFunc(spec.Ingress, workload.Ingress.IsGuarded) {
+		if slices.ContainsFunc(spec.Ingress, workload.Ingress.IsGuarded) || !slices.ContainsFunc(spec.Ingress, exposesPort) {
 			return true
 		}
 	}

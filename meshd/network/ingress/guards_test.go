@@ -121,6 +121,9 @@ func TestOlderInstancesKeepTheirGuards(t *testing.T) {
 		{"new host below a wildcard", "*.b; *.b/admin auth=x > a.b", "a.b new"},
 		{"new prefix to strip", "a auth=x; a/hooks > a auth=x; a/hooks strip=true", "a auth=x old new; a/hooks new"},
 		{"guarded port", "a; b port=81 auth=x > a port=81", "a new"},
+		{"path without a route", "a/api > a; a/api", "a new; a/api old new"},
+		{"port without a route", "a > a; b port=81", "a old new; b new"},
+		{"renumbered port", "a auth=x > a port=81 auth=x", "a auth=x old new"},
 		{"former redirect", "a auth=x; b redirect=a > b", "b new"},
 		{"unknown revision", "a", "a new"},
 	} {
