@@ -96,6 +96,23 @@ func TestStoreRefusesUnauthorizedStatements(t *testing.T) {
 	}
 }
 
+func TestControlPlaneMemberIsNoAdmin(t *testing.T) {
+	const cell = "0123456789abcdef"
+	l := add(t, &trust.Store{Root: trusttest.Key("root")}, trusttest.ControlRoster(7, 1, trust.Digest{1}, "member")...)
+
+	for subject, rightful := range map[string]string{
+		trust.SubjectRoster: "root", trust.SubjectFreeze: "admin", "volume.db-0.rm." + cell: "admin",
+		trust.PrefixAdmit + cell: "admin", trust.PrefixRevoke + cell: "admin",
+	} {
+		if err := l.Authorize(sign(l, rightful, subject, nil)); err != nil {
+			t.Errorf("%s may not sign %s: %v", rightful, subject, err)
+		}
+		if l.Authorize(sign(l, "member", subject, nil)) == nil {
+			t.Errorf("a member may sign %s", subject)
+		}
+	}
+}
+
 func TestStoresConvergeInAnyOrder(t *testing.T) {
 	random, base := rand.New(rand.NewPCG(1, 2)), newStore(t)
 	for range 8 {

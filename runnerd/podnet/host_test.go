@@ -20,6 +20,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/clusternet"
 	"colloid.net/runnerd/policy"
 )
 
@@ -480,4 +481,17 @@ func TestFullRelayAdmitsOtherClientsAndContainers(t *testing.T) {
 			t.Errorf("%v got %d connections", c, got)
 		}
 	}
+}
+
+func TestMeshPortIsBlocked(t *testing.T) {
+	s := newStage(t)
+	a := s.prepare("a")
+	peer := netip.MustParseAddr("203.0.113.9")
+	s.shell(s.outside, "ip address add "+peer.String()+" dev lo")
+
+	mesh, other := at(peer, clusternet.MeshPort), at(peer, 5000)
+	s.serve(s.outside, "udp", mesh)
+	s.serve(s.outside, "udp", other)
+	s.want(a.Namespace, "udp", other, netip.Addr{})
+	s.refused(a.Namespace, "udp", mesh)
 }

@@ -335,6 +335,16 @@ func TestManualsCiteExistingTests(t *testing.T) {
 	}
 }
 
+func TestEveryPromiseOfTheThreatModelNamesATest(t *testing.T) {
+	promise := regexp.MustCompile(`(?i)\b(cannot|never)\b`)
+	for _, item := range regexp.MustCompile(`\n\n|\n\* `).Split(readText(t, "docs/design/threat-model.md"), -1) {
+		introducesList := strings.HasSuffix(item, ":")
+		if promise.MatchString(item) && !introducesList && !testName.MatchString(item) {
+			t.Errorf("name the test that keeps this promise, or correct it: %s", item)
+		}
+	}
+}
+
 func TestManualChecksRejectErrors(t *testing.T) {
 	m := parseManual("docs/x.md", "# A b\n\ntext `colloid get KEY`\n\n    $ colloid get a \\\n      -o json | sort # why\n\n```\nsudo colloid cluster lock > f\n```\n")
 	if want := []string{"colloid get a    -o json", "sort", "colloid cluster lock > f"}; !slices.Equal(

@@ -99,6 +99,30 @@ var guardMutants = []mutant{
 		edits: []edit{{"isNeeded[id] = true", ""}},
 		suite: failedUpdates,
 	},
+	{
+		name:  "guard-cell-is-known-by-its-id",
+		file:  "internal/trust/store.go",
+		edits: []edit{{"bytes.Equal(s.Value, cell[:])", "bytes.HasPrefix(s.Value, cell[:8])"}},
+		suite: suite{"internal/control/ledger", "TestOnlyAdmittedCellsReport"},
+	},
+	{
+		name:  "guard-reaper-stays-dumpable",
+		file:  "runnerd/sandbox/reaper.go",
+		edits: []edit{{"Conceal()", "error(nil)"}},
+		suite: suite{"runnerd/shim", "TestContainerCannotInspectAReaper"},
+	},
+	{
+		name:  "guard-monitor-trusts-a-reaper",
+		file:  "runnerd/sandbox/exec.go",
+		edits: []edit{{"last = checkedRefusal(last)", ""}},
+		suite: suite{"runnerd/sandbox", "TestMonitorPassesOn"},
+	},
+	{
+		name:  "guard-drain-waits-for-a-broken-preview",
+		file:  "cli/provision/reboot_plan.go",
+		edits: []edit{{"&& isStranded(status, v)", "&& false"}},
+		suite: suite{"cli/provision", "TestAWorkloadThatFitsNowhere"},
+	},
 }
 
 func init() { mutants = append(mutants, guardMutants...) }

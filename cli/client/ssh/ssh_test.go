@@ -1,7 +1,9 @@
 package ssh
 
 import (
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -51,5 +53,26 @@ func TestQuoteSurvivesAShell(t *testing.T) {
 	output, err := exec.Command("sh", "-c", Quote(append([]string{"printf", `%s\0`}, words...)...)).Output()
 	if want := strings.Join(words, "\x00") + "\x00"; string(output) != want || err != nil {
 		t.Errorf("got %q, %v; want %q", output, err, want)
+	}
+}
+
+func TestHostGetsNoAgentOrForwardedPort(t *testing.T) {
+	if _, err := exec.LookPath("ssh"); err != nil {
+		t.Skip("needs OpenSSH's client")
+	}
+
+	file := filepath.Join(t.TempDir(), "config")
+	if err := os.WriteFile(file, []byte("ForwardAgent yes\nForwardX11 yes\nRemoteForward 2222 localhost:22\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	settings, err := exec.Command("ssh", append([]string{"-G", "-F", file}, Destination{Host: "host"}.arguments("true")...)...).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, setting := range []string{"forwardagent yes", "forwardx11 yes", "remoteforward "} {
+		if strings.Contains(string(settings), setting) {
+			t.Errorf("the operator's configuration can set %s", setting)
+		}
 	}
 }
