@@ -11,6 +11,8 @@ import (
 
 	"github.com/landlock-lsm/go-landlock/landlock"
 	llsyscall "github.com/landlock-lsm/go-landlock/landlock/syscall"
+
+	"colloid.net/volumed/volume"
 )
 
 // Confine uses Landlock to limit the whole process to its state directory and to mountd's, which has the synchronous
@@ -26,7 +28,7 @@ func Confine(directory, policy string) (confined bool, err error) {
 	rules := []landlock.Rule{
 		landlock.PathAccess(llsyscall.AccessFSReadFile|llsyscall.AccessFSReadDir, "/proc"),
 		landlock.PathAccess(llsyscall.AccessFSReadFile, policy).IgnoreIfMissing(), // other policies beside it hold secrets
-		landlock.RWDirs(directory, mountdDirectory(directory)).WithRefer().WithIoctlDev().WithResolveUnix().IgnoreIfMissing(),
+		landlock.RWDirs(directory, volume.MountdDirectory(directory)).WithRefer().WithIoctlDev().WithResolveUnix().IgnoreIfMissing(),
 	}
 	if socket := os.Getenv("NOTIFY_SOCKET"); filepath.IsAbs(socket) {
 		rules = append(rules, landlock.ROFiles(socket).WithResolveUnix().IgnoreIfMissing())

@@ -14,7 +14,7 @@ import (
 
 func TestOnlyScheduledBackupsSnapshotWithoutAnAuditEntry(t *testing.T) {
 	f := start(t, t.TempDir())
-	f.own()
+	f.must(f.handle(desire("db-0", volumepb.Role_ROLE_HOLD)))
 
 	label := &volumepb.Label{Id: "release"}
 	for q, want := range map[*volumepb.Request]int{
@@ -36,23 +36,6 @@ func TestOnlyScheduledBackupsSnapshotWithoutAnAuditEntry(t *testing.T) {
 	}
 }
 
-func TestNeitherAPreviewNorADeployKeyGetsBlocks(t *testing.T) {
-	if restoresBlocks(&volumepb.Request{DiskSize: 1 << 30, Project: "preview"}) {
-		t.Error("a copy of a project gets the free blocks of the original")
-	}
-
-	// A hold permits the restore of one snapshot, and must not admit a disk image under that snapshot's name.
-	id := volumepb.SnapshotID(1)
-	access := &volumepb.Connect{Restricted: true, Scope: &volumepb.Scope{Group: "db-0", Snapshot: id}}
-	for _, operation := range []volumepb.Operation{
-		volumepb.Operation_OPERATION_DISK, volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_RESTORE,
-	} {
-		if checkAccess(access, &volumepb.Request{Operation: operation, Group: "db-0", Snapshot: id, DiskSize: 1 << 30}) == nil {
-			t.Errorf("%v is allowed", operation)
-		}
-	}
-}
-
 // serveRequest has the daemon answer one request of an operator, and discards the replies.
 func (f *fixture) serveRequest(q *volumepb.Request) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
@@ -66,7 +49,7 @@ func (f *fixture) serveRequest(q *volumepb.Request) {
 }
 
 func (f *fixture) auditedSnapshots() int {
-	journal, err := os.ReadFile(filepath.Join(f.process.Directory, audit.FileName))
+	journal, err := os.ReadFile(filepath.Join(f.host.Process.Directory, audit.FileName))
 	f.must(err)
 	return strings.Count(string(journal), volumepb.Operation_OPERATION_SNAPSHOT.String())
 }

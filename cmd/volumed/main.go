@@ -8,11 +8,12 @@ import (
 
 	"colloid.net/internal/helper"
 	"colloid.net/volumed"
+	"colloid.net/volumed/volume"
 )
 
 func main() {
 	debug.SetGCPercent(50) // most of the heap is the long-lived list of files
-	helper.Main("volumed", helper.Commanded, nil, volumed.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
+	helper.Main("volumed", helper.Commanded, nil, volume.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
 		ctx = volumed.UntilReplaced(ctx, p.Policy.Path)
 		if confined, err := volumed.Confine(p.Directory, p.Policy.Path); err != nil {
 			return err

@@ -289,6 +289,8 @@ func TestRulesRejectViolations(t *testing.T) {
 		{"meshd/cell", "meshd/daemon/reactor", false}, {"cmd/colloid", "cli", true},
 		{"ipc/api", "internal/safepath", false}, {"internal/trust", "cli/client/ssh", false},
 		{"cli", "addons/backup", false}, {"addons/console", "addons/edged", false}, {"meshd/daemon", "test/sim", false},
+		{"volumed/snapshotvolume", "volumed/syncvolume", false}, {"volumed/syncvolume", "volumed/snapshotvolume", false},
+		{"volumed/syncvolume", "volumed/archive", true}, {"volumed/archive", "volumed/syncvolume", false},
 		{"volumed", "volumed/blockd", false}, {"volumed/mountd", "volumed/blockd/store", false},
 		{"volumed/blockd", "volumed/blockd/store", true}, {"volumed/mountd", "volumed/holder", true},
 	} {

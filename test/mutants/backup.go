@@ -22,9 +22,9 @@ var backupMutants = []mutant{
 	},
 	{
 		name:  "backup-preview-gets-blocks",
-		file:  "volumed/backup_restore.go",
+		file:  "volumed/syncvolume/backup_restore.go",
 		edits: []edit{{` && q.Project == ""`, ""}},
-		suite: suite{"volumed", "TestNeitherAPreviewNorADeployKeyGetsBlocks"},
+		suite: suite{"volumed/syncvolume", "TestAPreviewGetsNoBlocks"},
 	},
 	{
 		name:  "backup-oldest-difference-wins",
@@ -136,21 +136,21 @@ var backupMutants = []mutant{
 	},
 	{
 		name:  "backup-restore-writes-equal-blocks",
-		file:  "volumed/backup_compare.go",
+		file:  "volumed/syncvolume/backup_compare.go",
 		edits: []edit{{"!bytes.Equal(block.In(data, offset), block.In(present, offset))", "bytes.Equal(present, present)"}},
-		suite: suite{"volumed", "TestARestoreWritesOnlyTheBlocksThatDiffer"},
+		suite: suite{"volumed/syncvolume", "TestARestoreWritesOnlyTheBlocksThatDiffer"},
 	},
 	{
 		name:  "backup-restore-keeps-later-writes",
-		file:  "volumed/backup_compare.go",
+		file:  "volumed/syncvolume/backup_compare.go",
 		edits: []edit{{"changed.Runs()", "(blocks.Set{}).Runs()"}},
-		suite: suite{"volumed", "TestARestoreWritesOnlyTheBlocksThatDiffer"},
+		suite: suite{"volumed/syncvolume", "TestARestoreWritesOnlyTheBlocksThatDiffer"},
 	},
 	{
 		name:  "backup-restore-keeps-surplus-blocks",
-		file:  "volumed/backup_compare.go",
+		file:  "volumed/syncvolume/backup_compare.go",
 		edits: []edit{{"device.Zero(surplus.Offset, surplus.Length)", "device.Zero(surplus.Offset, 0)"}},
-		suite: suite{"volumed", "TestARestoreWritesOnlyTheBlocksThatDiffer"},
+		suite: suite{"volumed/syncvolume", "TestARestoreWritesOnlyTheBlocksThatDiffer"},
 	},
 }
 

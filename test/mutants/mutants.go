@@ -476,7 +476,7 @@ var mutants = []mutant{
 	// Trust.
 	{
 		name:  "trust-hold-permits-any-snapshot",
-		file:  "volumed/streams.go",
+		file:  "volumed/access.go",
 		edits: []edit{{"bytes.Equal(q.Snapshot, permitted)", "!bytes.Equal(nil, permitted)"}},
 		suite: suite{"volumed", "TestAHoldPermitsOneSnapshot"},
 	},

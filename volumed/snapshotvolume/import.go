@@ -1,0 +1,122 @@
+package snapshotvolume
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/archive"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/volume"
+)
+
+func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
+	tree := g.replica.Temporary()
+	defer disk.RemoveTemporary(tree)
+
+	note, err := archive.Receive(conn, tree, g.host.Policy().Reserve)
+	if err != nil {
+		return err
+	}
+
+	return g.do(ctx, func(ctx context.Context, w *worker) error {
+		if err := archive.ArrangeImport(tree, slices.Collect(maps.Keys(w.want.Limits)), q.Project); err != nil {
+			return err
+		}
+		if err := w.replace(ctx, tree, volumepb.ReasonBeforeImport, nil); err != nil {
+			return err
+		}
+
+		w.replica.Note("imported an archive as snapshot %.12s", w.replica.Head().ID)
+		if note != "" {
+			w.replica.NoteIncomplete(note)
+		}
+
+		return nil
+	})
+}
+
+// fill adds a volume to a snapshot group, whose other volumes stay in use.
+func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
+	if err := archive.CheckFill(q, g.live()); err != nil {
+		return err
+	}
+
+	// On btrfs, nothing can be renamed into the live directory from outside. Snapshots skip names that begin with a dot.
+	prefix := filepath.Join(g.live(), ".fill."+q.Volume+".")
+	tree := fmt.Sprint(prefix, rand.Uint64())
+	defer disk.RemoveTemporary(tree)
+
+	if err := os.Mkdir(tree, 0o700); err != nil {
+		return err
+	}
+
+	note, err := archive.Receive(conn, tree, g.host.Policy().Reserve)
+	if err != nil {
+		return err
+	}
+
+	return g.do(ctx, func(ctx context.Context, w *worker) error {
+		if !w.opened {
+			return volume.ErrNotOwner
+		}
+
+		w.users.update(func() { w.users.pristine = false })
+		if err := archive.InstallVolume(q, tree, g.live()); err != nil {
+			return err
+		}
+
+		// No other fill of this volume can succeed now, so what a crash has left of one may go.
+		leftovers, _ := filepath.Glob(prefix + "*")
+		for _, path := range leftovers {
+			disk.RemoveTemporary(path)
+		}
+
+		archive.NoteFill(w.replica, q, note)
+		return w.snapshot(ctx, w.freeze, volume.Scheduled)
+	})
+}
+
+// isCopyOfSync reports whether a request gives a snapshot volume the data of a synchronous one.
+func isCopyOfSync(q *volumepb.Request) bool { return q.Source != "" && q.SourceSynchronous }
+
+// findOriginal is like archive.FindOriginal, but also checks that the disk can hold the files.
+func (w *worker) findOriginal(ctx context.Context, q *volumepb.Request, result *volumepb.Reply) (*archive.Original, error) {
+	o, err := archive.FindOriginal(ctx, w.host, q)
+	if err != nil {
+		return nil, err
+	}
+
+	result.Found = true
+	result.Result = o.Summary
+	size, _ := o.Footprint()
+	return o, w.withRoom(size, func() error { return nil })
+}
+
+// copyFromSync replaces the files with those of a synchronous volume's snapshot.
+func (w *worker) copyFromSync(ctx context.Context, q *volumepb.Request) error {
+	o, err := w.findOriginal(ctx, q, &volumepb.Reply{})
+	if err != nil {
+		return err
+	}
+
+	tree := w.replica.Temporary()
+	defer disk.RemoveTemporary(tree)
+
+	size, _ := o.Footprint()
+	err = w.withRoom(size, func() error {
+		if err := disk.RemoveAll(tree); err != nil {
+			return err
+		}
+		return o.Unpack(ctx, tree, w.replica, w.replica.Store.Reserve)
+	})
+	if err != nil {
+		return err
+	}
+	return w.replace(ctx, tree, undoReasonOf(q), volume.LabelOf(q))
+}

@@ -1,0 +1,258 @@
+package syncvolume
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/ratelog"
+	"colloid.net/ipc/blocks"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/archive"
+	"colloid.net/volumed/holder"
+	"colloid.net/volumed/replica"
+	"colloid.net/volumed/volume"
+)
+
+const (
+	// preparedLifetime is how long a verified disk image waits for its restore, while those of other volumes are downloaded.
+	preparedLifetime = 6 * time.Hour
+	// restoreDestination keeps the snapshot with which a disk image was compared. The IDs of backup destinations are odd.
+	restoreDestination = 2
+	// dropTimeout bounds the wait for blockd to release that snapshot.
+	dropTimeout = 5 * time.Second
+)
+
+// preparedDisk is the backup of a synchronous volume between OPERATION_RECEIVE and OPERATION_RESTORE.
+type preparedDisk struct {
+	stagedDisk
+	content  []byte // see volumepb.Request
+	snapshot uint64 // with which it was compared, or 0
+	received time.Time
+}
+
+// needed returns the space that writing the image takes, with a margin for the extents that it fills only in part.
+func (p *preparedDisk) needed() int64 { return p.differingBytes + p.differingBytes/16 }
+
+// restoresBlocks reports whether a request for a synchronous volume replaces its device with a disk image. A copy of a project gets
+// only the image's files, because its free blocks can contain data that the copy must not see.
+func restoresBlocks(q *volumepb.Request) bool { return q.DiskSize != 0 && q.Project == "" }
+
+// serveDiskRestore answers the requests for which restoresBlocks is true.
+func (g *group) serveDiskRestore(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
+	if !blocks.ValidImageSize(q.DiskSize) {
+		return archive.ErrInvalidDiskSize
+	}
+	if q.Operation == volumepb.Operation_OPERATION_RECEIVE {
+		return g.receiveDisk(ctx, conn, q, result)
+	}
+
+	return g.do(ctx, func(ctx context.Context, _ *volumepb.History) error {
+		if g.prepared != nil && !bytes.Equal(g.prepared.content, q.Content) {
+			g.dropPrepared()
+		}
+
+		switch q.Operation {
+		case volumepb.Operation_OPERATION_PREPARE:
+			result.Found = g.hasStagedBlocks(ctx)
+			return nil
+		case volumepb.Operation_OPERATION_RESTORE:
+			return g.restoreDisk(ctx, conn, q, result)
+		}
+		return fmt.Errorf("unknown operation %d", q.Operation)
+	})
+}
+
+// receiveDisk verifies a disk image and checks for space, while the workloads and the volume's snapshots go on.
+func (g *group) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
+	p := &preparedDisk{content: q.Content}
+	err := g.do(ctx, func(ctx context.Context, _ *volumepb.History) error {
+		g.dropPrepared()
+		taken, err := g.snapshot(ctx, volume.Scheduled)
+		if err != nil {
+			ratelog.Warn("cannot take a snapshot, so the backup is compared with the present data", "volume", g.name, "error", err)
+		}
+
+		p.snapshot = taken.ID
+		return g.checkDiskFit(ctx, q)
+	})
+	if err != nil {
+		return err
+	}
+
+	err = g.withSession(ctx, func(s *holder.Session) error {
+		// If the volume is unreadable, the image has the size 0, so all blocks differ.
+		image, err := s.Open(p.snapshot)
+
+		// Without undo, the snapshot could give way in the middle of the restore, and there would be no way back.
+		if err == nil && p.snapshot != 0 && !q.Discard {
+			err = s.Keep(restoreDestination, p.snapshot, 0)
+			if err == nil {
+				p.file, err = os.OpenFile(g.directory, os.O_RDWR|unix.O_TMPFILE, 0o600)
+			}
+		}
+		if err != nil {
+			slog.Warn("cannot keep the verified blocks, so the backup will be downloaded again", "volume", g.name, "error", err)
+		}
+
+		fits := func() bool { return volume.SpareSpace(g.directory) > p.needed() }
+		return archive.WithDiskStream(conn, result, func(stream io.Reader) error {
+			return p.receive(stream, q.DiskSize, zeroPadded{s, image.Size}, fits)
+		})
+	})
+	if err == nil {
+		err = g.checkUndoSpace(ctx, q, p.needed())
+	}
+
+	result.Found = p.file != nil
+	result.Needed = uint64(p.needed())
+	p.received = time.Now()
+	return g.do(g.ctx, func(context.Context, *volumepb.History) error {
+		if g.prepared != nil {
+			g.prepared.discard() // that of a concurrent request
+		}
+
+		g.prepared = p
+		volume.Signal(g.wake) // see nextStep
+		if err != nil {
+			g.dropPrepared()
+		}
+		return err
+	})
+}
+
+// checkDiskFit fails if the volume may not hold the data of a disk image. The device of a volume without a quota grows to fit.
+func (g *group) checkDiskFit(ctx context.Context, q *volumepb.Request) error {
+	present, err := g.measureIfMounted(ctx)
+	if err != nil || q.Size <= present.snapshot(volume.Scheduled).Bytes {
+		return err
+	}
+	return present.checkFit(int64(min(q.Size, archive.SizeMax)), 0, g.desired().Grows)
+}
+
+// hasStagedBlocks reports whether the prepared image can be restored without its stream. The caller has the turn.
+func (g *group) hasStagedBlocks(ctx context.Context) bool {
+	if g.prepared == nil || g.prepared.file == nil {
+		return false
+	}
+
+	listing, err := g.list(ctx)
+	if err != nil {
+		ratelog.Warn("cannot list the snapshots, so the backup will be downloaded again", "volume", g.name, "error", err)
+	}
+
+	s, exists := listing.Find(g.prepared.snapshot)
+	return exists && !s.IsUntrusted && !s.MayLackBlocks
+}
+
+// dropPrepared frees the space of the prepared image, if there is one. The caller has the turn.
+func (g *group) dropPrepared() {
+	if g.prepared == nil {
+		return
+	}
+
+	g.prepared.discard()
+	g.prepared = nil
+
+	ctx, cancel := context.WithTimeout(g.ctx, dropTimeout)
+	defer cancel()
+	if err := g.withSession(ctx, func(s *holder.Session) error { return s.Keep(restoreDestination, 0, 0) }); err != nil {
+		slog.Info("the snapshot of a prepared restore stays until it expires", "volume", g.name, "error", err)
+	}
+}
+
+// expirePrepared drops the image of a restore that was abandoned, or whose space the volumes need. The caller has the turn.
+func (g *group) expirePrepared() {
+	switch p := g.prepared; {
+	case p == nil:
+	case time.Since(p.received) > preparedLifetime:
+		g.dropPrepared()
+	case volume.SpareSpace(g.directory) < p.needed():
+		p.discard()
+	}
+}
+
+// restoreDisk replaces the device with the prepared image, or with the one that follows the request.
+func (g *group) restoreDisk(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
+	if err := g.checkDiskFit(ctx, q); err != nil {
+		return err
+	}
+	if !q.Streamed && !g.hasStagedBlocks(ctx) {
+		return errors.New("nothing was changed, because the downloaded blocks had to give way to other data\n" +
+			"  Repeat the command.")
+	}
+
+	needed := int64(min(q.Size, archive.SizeMax))
+	if g.prepared != nil {
+		needed = g.prepared.needed()
+	}
+
+	err := g.importBlocks(ctx, q, q.DiskSize, needed, func(device *holder.Session) error {
+		if !q.Streamed {
+			return g.applyStaged(ctx, device)
+		}
+		if err := g.freeSurplus(device, q); err != nil {
+			return err
+		}
+		return archive.WithDiskStream(conn, result, func(stream io.Reader) error { return writeStream(device, stream, q.DiskSize) })
+	})
+	if !volume.IsTemporary(err) {
+		g.dropPrepared()
+	}
+	if err == nil {
+		g.replica.Note("restored a backup of snapshot %.6x", q.Content)
+	}
+	return err
+}
+
+// freeSurplus frees old data before a restore without undo, because the hosts may lack the space for both the old and the new.
+func (g *group) freeSurplus(device blockDevice, q *volumepb.Request) error {
+	switch {
+	case !q.Discard:
+		return nil
+	case g.prepared == nil:
+		return zeroOutside(device, nil)
+	}
+	return zeroOutside(device, g.prepared.covered)
+}
+
+func (g *group) applyStaged(ctx context.Context, device *holder.Session) error {
+	return g.withSession(ctx, func(s *holder.Session) error {
+		image, err := s.Open(g.prepared.snapshot)
+		if err != nil {
+			return fmt.Errorf("open the snapshot that the backup was compared with: %w", err)
+		}
+
+		changes, err := s.Changes(g.prepared.snapshot, 0)
+		if err != nil {
+			return fmt.Errorf("list the blocks changed since the comparison: %w", err)
+		}
+
+		changed := blocks.Set{}
+		for _, r := range changes {
+			if !blocks.Range(r).Fits(blocks.ImageMax) {
+				return errors.New("blockd has sent an invalid range")
+			}
+			changed.Add(blocks.Range(r))
+		}
+		return g.prepared.apply(countingDevice{device, g.replica}, zeroPadded{s, image.Size}, changed)
+	})
+}
+
+// countingDevice reports its writes as the progress of a replica.
+type countingDevice struct {
+	blockDevice
+	replica *replica.Replica
+}
+
+func (d countingDevice) WriteAt(p []byte, offset int64) (int, error) {
+	d.replica.Progress.Add(uint64(len(p)))
+	return d.blockDevice.WriteAt(p, offset)
+}

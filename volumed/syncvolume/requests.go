@@ -1,0 +1,122 @@
+package syncvolume
+
+import (
+	"context"
+	"fmt"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/archive"
+	"colloid.net/volumed/holder"
+	"colloid.net/volumed/snapshot"
+	"colloid.net/volumed/volume"
+)
+
+// MayHave implements volume.Driver. Only mountd knows which volumes have files to read.
+func (d *Driver) MayHave(string) bool { return true }
+
+// Serve implements volume.Driver.
+func (d *Driver) Serve(conn *volumepb.Conn, q *volumepb.Request, _ func(release func())) (*volumepb.Reply, error) {
+	// These store nothing, so they also work on a full disk.
+	switch q.Operation {
+	case volumepb.Operation_OPERATION_LIST:
+		return d.listVolumes(q.Group)
+	case volumepb.Operation_OPERATION_EXPORT, volumepb.Operation_OPERATION_FILES:
+		return d.serveFiles(conn, q)
+	}
+
+	g := d.group(q.Group)
+	if g == nil {
+		return nil, volume.Unknown(q.Group)
+	}
+
+	if q.Operation == volumepb.Operation_OPERATION_DISK {
+		return nil, g.serveDisk(conn, q)
+	}
+
+	reply, err := g.serve(conn, q)
+	if err == nil {
+		g.addSnapshots(reply)
+	}
+	return reply, err
+}
+
+func (g *group) serve(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
+	if q.Operation == volumepb.Operation_OPERATION_HISTORY {
+		return g.replica.Serve(conn, q, nil)
+	}
+
+	return volume.Operate(g.ctx, conn, g.replica, func(ctx context.Context, result *volumepb.Reply) error {
+		if restoresBlocks(q) {
+			return g.serveDiskRestore(ctx, conn, q, result)
+		}
+
+		switch q.Operation {
+		case volumepb.Operation_OPERATION_SNAPSHOT:
+			return g.requestedSnapshot(ctx, q, result)
+		case volumepb.Operation_OPERATION_DELETE:
+			return g.deleteSnapshot(ctx, q.Snapshot) // a restore may be waiting for the space
+		case volumepb.Operation_OPERATION_CHECK:
+			return g.check(ctx, result)
+		case volumepb.Operation_OPERATION_RECEIVE:
+			return archive.ReceiveBackup(ctx, g.host, conn, g.replica, q, result, func(work func() error) error {
+				return g.do(ctx, func(context.Context, *volumepb.History) error { return work() })
+			})
+		}
+
+		return g.do(ctx, func(ctx context.Context, _ *volumepb.History) error { return g.perform(ctx, conn, q, result) })
+	})
+}
+
+// perform executes a request that needs the turn.
+func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
+	switch q.Operation {
+	case volumepb.Operation_OPERATION_PREPARE:
+		return g.prepare(ctx, q, result)
+	case volumepb.Operation_OPERATION_RESTORE:
+		return g.restore(ctx, q)
+	case volumepb.Operation_OPERATION_IMPORT:
+		return g.importArchive(ctx, conn, q)
+	case volumepb.Operation_OPERATION_FILL:
+		return g.fill(ctx, conn, q)
+	case volumepb.Operation_OPERATION_REPAIR:
+		return g.repair(ctx, q, result)
+	}
+
+	return fmt.Errorf("unknown operation %d", q.Operation)
+}
+
+// serveFiles answers OPERATION_EXPORT and OPERATION_FILES.
+func (d *Driver) serveFiles(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
+	read := func(root string) error {
+		if q.Operation == volumepb.Operation_OPERATION_EXPORT {
+			return snapshot.ExportTree(d.host.Context, root, conn, func() error { return volume.ConfirmReads(root) }, q.Paths...)
+		}
+
+		send := func(files []*volumepb.File) error { return conn.Send(&volumepb.Reply{Files: files}) }
+		if err := snapshot.ListTree(d.host.Context, root, q.Paths, int(q.Depth), send); err != nil {
+			return err
+		}
+		return volume.ConfirmReads(root)
+	}
+	if q.Operation == volumepb.Operation_OPERATION_EXPORT && len(q.Snapshot) == 0 {
+		return nil, d.withMount(d.host.Context, q.Group, q.Stop, read)
+	}
+
+	reply := &volumepb.Reply{}
+	return reply, d.borrowSnapshot(d.host.Context, q.Group, volumepb.SnapshotNumber(q.Snapshot), func(root string, grant holder.Grant) error {
+		reply.Untrusted = grant.IsUntrusted
+		return read(root)
+	})
+}
+
+// listVolumes answers OPERATION_LIST.
+func (d *Driver) listVolumes(group string) (reply *volumepb.Reply, err error) {
+	err = d.withMount(d.host.Context, group, false, func(root string) (err error) {
+		reply, err = archive.ListVolumes(root)
+		if err != nil {
+			return err
+		}
+		return volume.ConfirmReads(root)
+	})
+	return reply, err
+}

@@ -1,0 +1,60 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/replica"
+)
+
+// PeerTimeout is how long a peer may take to send the next bytes of a reply.
+const PeerTimeout = 30 * time.Second
+
+// Dialer opens a stream to the volumed of another cell. It returns nil if it cannot.
+type Dialer func(ctx context.Context, cell uint64) *os.File
+
+// WithPeer connects to a peer, and passes it to work.
+func (h *Host) WithPeer(ctx context.Context, peer replica.Peer, work func(replica.Peer) error) error {
+	return h.WithSlowPeer(ctx, peer, PeerTimeout, work)
+}
+
+// WithSlowPeer is like WithPeer for a peer that may be silent for the given time.
+func (h *Host) WithSlowPeer(ctx context.Context, peer replica.Peer, timeout time.Duration, work func(replica.Peer) error) error {
+	unreachable := fmt.Errorf("no connection to volumed on %016x", peer.Cell)
+	file := h.dial(ctx, peer.Cell)
+	if file == nil {
+		return unreachable
+	}
+	defer file.Close()
+	defer context.AfterFunc(ctx, func() { file.Close() })()
+
+	peer.Conn = volumepb.NewConn(IdleFile{file, timeout})
+	err := work(peer)
+	if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
+		return unreachable
+	}
+	return err
+}
+
+// IdleFile fails a read or write that makes no progress.
+type IdleFile struct {
+	File    *os.File
+	Timeout time.Duration
+}
+
+func (f IdleFile) Read(p []byte) (int, error) {
+	_ = f.File.SetReadDeadline(time.Now().Add(f.Timeout)) // Read reports a closed file
+	return f.File.Read(p)
+}
+
+func (f IdleFile) Write(p []byte) (int, error) {
+	_ = f.File.SetWriteDeadline(time.Now().Add(f.Timeout)) // Write reports a closed file
+	return f.File.Write(p)
+}
