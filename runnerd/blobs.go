@@ -142,14 +142,14 @@ func (b *blobRequests) disconnected(from *session) {
 }
 
 // attachSink creates the socket for a blob transfer. meshd writes and the fetcher reads.
-func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.BlobSink) {
-	request := a.supervisor.blobs.take(from, m.Request)
+func (s *Supervisor) attachSink(from *session, channel uint64, m *runnerpb.BlobSink) {
+	request := s.blobs.take(from, m.Request)
 	if request == nil {
-		a.attached(from, channel, errors.New("no pending request for this blob"))
+		from.Reply(channel, errors.New("no pending request for this blob"))
 		return
 	}
 
-	a.pass(from, channel, func() (*os.File, error) {
+	from.Pass(channel, func() (*os.File, error) {
 		pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			request.answer <- blobAnswer{err: err}
@@ -161,23 +161,23 @@ func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.Blob
 }
 
 // attachBlob serves a blob to another cell, if policy allows.
-func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob) error {
+func (s *Supervisor) attachBlob(from *session, channel uint64, m *runnerpb.Blob) error {
 	if len(m.Digest) != 32 || m.Offset > 1<<62 {
 		return fmt.Errorf("invalid blob request: digest of %d bytes, offset %d", len(m.Digest), m.Offset)
 	}
-	if from.attaching >= attachesMax {
-		a.attached(from, channel, fmt.Errorf("%d attach requests are already in progress", attachesMax))
+	if err := from.Admit(); err != nil {
+		from.Reply(channel, err)
 		return nil
 	}
 
 	digest := image.Digest(m.Digest)
-	a.pass(from, channel, func() (*os.File, error) {
-		if err := a.supervisor.writer.Admit(); err != nil {
+	from.Pass(channel, func() (*os.File, error) {
+		if err := s.writer.Admit(); err != nil {
 			return nil, err
 		}
 
-		file, err := a.supervisor.images.Shared(digest, int64(m.Offset))
-		a.supervisor.post(func() { from.Audit("serve blob "+digest.String(), err) })
+		file, err := s.images.Shared(digest, int64(m.Offset))
+		s.post(func() { from.Audit("serve blob "+digest.String(), err) })
 		return file, err
 	})
 

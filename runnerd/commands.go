@@ -34,15 +34,15 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 		s.relist()
 		return nil
 	case *runnerpb.Command_Attach:
-		return s.attachments.attach(from, body.Attach)
+		return s.attach(from, body.Attach)
 	case *runnerpb.Command_Host:
 		return s.host(from, body.Host)
 	case *runnerpb.Command_Publish:
 		return s.publisher.receive(body.Publish)
 	case *runnerpb.Command_KeepImages:
-		return s.copier.receive(body.KeepImages)
+		return s.copier.Receive(body.KeepImages)
 	case *runnerpb.Command_ImageUses:
-		s.cleaner.answered(body.ImageUses)
+		s.cleaner.Answered(body.ImageUses)
 		return nil
 	case *runnerpb.Command_NoBlob:
 		s.blobs.refused(from, body.NoBlob)

@@ -16,7 +16,8 @@
 // the background, and are not synced, because instances do not survive a reboot. A launch waits for its record, but a stop
 // does not. An instance's files and mounts are removed by a clean-up that is repeated until it succeeds.
 //
-// A Start can also request only a low-priority prefetch, which creates no instance; see package prefetch.
+// Three packages work beside that life cycle, and each reaches the supervisor through an interface named Host. Package prefetch
+// pulls images before they are needed, access connects operators to instances, and housekeeping decides which images stay.
 //
 // runnerd keeps at most 1024 instances and 256 denials, and launches at most 10 instances per second, 2 at a time.
 // Events are not queued: a changed instance is marked and reported when the ring has space.

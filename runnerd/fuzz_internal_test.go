@@ -1,13 +1,11 @@
 package runnerd
 
 import (
-	"bytes"
 	"reflect"
 	"strings"
 	"testing"
 
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/grant"
 	"colloid.net/runnerd/record"
 )
 
@@ -71,43 +69,4 @@ func TestAnInstanceOfUnknownPhaseIsRefused(t *testing.T) {
 			t.Errorf("%s %q was parsed as %+v", name, value, i)
 		}
 	}
-}
-
-// FuzzParseGrants checks that no used nonce is lost.
-func FuzzParseGrants(f *testing.F) {
-	g := &grants{floor: 5, used: map[[grant.NonceSize]byte]int64{{1}: 7, {2}: 8}}
-	f.Add(g.encode())
-	f.Add(make([]byte, 8+grantSize-1))
-	f.Add(bytes.Repeat([]byte{1}, 8+2*grantSize))
-
-	f.Fuzz(func(t *testing.T, text []byte) {
-		g := &grants{used: map[[grant.NonceSize]byte]int64{}}
-		if !g.parse(text) {
-			if g.floor != 0 || len(g.used) > 0 {
-				t.Fatalf("rejected input changed the state: %+v", g)
-			}
-			return
-		}
-
-		if len(g.used) > grantsMax {
-			t.Fatalf("%d grants", len(g.used))
-		}
-
-		again := &grants{used: map[[grant.NonceSize]byte]int64{}}
-		if !again.parse(g.encode()) || !reflect.DeepEqual(again, g) {
-			t.Fatalf("%+v became %+v", g, again)
-		}
-	})
-}
-
-func FuzzParseTraffic(f *testing.F) {
-	f.Add([]byte("Inter-|   Receive\n face |bytes\n    lo: 1 2 3 4 5 6 7 8 9 10\n  eth0: 100 2 3 4 5 6 7 8 200 10\n"))
-	f.Add([]byte("e:x 2 3 4 5 6 7 8 -9"))
-	f.Fuzz(func(t *testing.T, text []byte) {
-		received, sent := parseTraffic(text)
-		double := append(append(bytes.Clone(text), '\n'), text...)
-		if in, out := parseTraffic(double); in != 2*received || out != 2*sent {
-			t.Fatalf("%d and %d, twice as much is %d and %d", received, sent, in, out)
-		}
-	})
 }

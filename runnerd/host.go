@@ -13,6 +13,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/housekeeping"
 	"colloid.net/runnerd/shim"
 )
 
@@ -63,13 +64,13 @@ func (s *Supervisor) degradations() []string {
 
 	list = append(list, s.options.Groups.Weaker()...)
 	if s.totalErr != nil {
-		list = append(list, shorten("the limits of all instances together are not enforced: "+s.totalErr.Error()))
+		list = append(list, backend.Shorten("the limits of all instances together are not enforced: "+s.totalErr.Error()))
 	}
-	if s.cleaner.blocked {
-		list = append(list, "disk space is short, but no image is removed: "+errNoAnswer.Error())
+	if s.cleaner.IsBlocked() {
+		list = append(list, "disk space is short, but no image is removed: "+housekeeping.ErrNoAnswer.Error())
 	}
 	if s.policyFile.Err() == nil && s.policyFile.Default() {
-		list = append(list, shorten("no policy file at "+s.options.PolicyFile+": the defaults apply"))
+		list = append(list, backend.Shorten("no policy file at "+s.options.PolicyFile+": the defaults apply"))
 	}
 
 	if backend.IsRestrictedRoot() {
@@ -85,7 +86,7 @@ func (s *Supervisor) degradations() []string {
 // hostAlarms returns the problems of this host.
 func (s *Supervisor) hostAlarms() []api.Alarm {
 	var alarms []api.Alarm
-	if s.cleaner.diskFull {
+	if s.cleaner.IsDiskFull() {
 		alarms = append(alarms, api.AlarmDiskFull.Critical("the disk of "+s.options.Directory+" is nearly out of space or inodes",
 			"Free some space on that disk, for example with `colloid images prune`, or enlarge the disk."))
 	}
@@ -104,7 +105,7 @@ func (s *Supervisor) hostAlarms() []api.Alarm {
 func alarmMessages(alarms []api.Alarm) (messages []*runnerpb.Alarm) {
 	for _, a := range alarms {
 		messages = append(messages, &runnerpb.Alarm{
-			Code: string(a.Code), Critical: a.Severity == api.Critical, Text: shorten(a.Text), Hint: a.Hint,
+			Code: string(a.Code), Critical: a.Severity == api.Critical, Text: backend.Shorten(a.Text), Hint: a.Hint,
 			Workload: a.Workload, Item: a.Item,
 		})
 	}

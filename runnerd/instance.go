@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
@@ -265,18 +264,18 @@ func (i *instance) state() runnerpb.InstanceState {
 func (i *instance) message() *runnerpb.Instance {
 	m := &runnerpb.Instance{
 		Id: i.id.Message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
-		Restarts: i.restarts, Reason: shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
+		Restarts: i.restarts, Reason: backend.Shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
 		AwaitsData: i.awaitsData, AwaitsWithdrawal: i.phase == phaseStopping && i.withdrawn != nil,
 		Fetching:          i.phase == phaseLaunching && i.hasWaited,
 		ImageStartSeconds: uint32(i.imageStartTime / time.Second),
 		OomKills:          i.oomKills + i.hits.OOMKills,
 	}
 	if i.phase == phaseRunning && i.limitHit.text != "" { // the likely cause of a failing health check comes first
-		m.Reason = shorten(strings.TrimSuffix(i.limitHit.text+"; "+i.reason, "; "))
+		m.Reason = backend.Shorten(strings.TrimSuffix(i.limitHit.text+"; "+i.reason, "; "))
 	}
 
 	if i.portFailure != "" {
-		m.Reason = shorten(i.portFailure)
+		m.Reason = backend.Shorten(i.portFailure)
 	}
 
 	if i.ownAddress.IsValid() && (i.phase == phaseRunning || i.phase == phaseStopping) {
@@ -297,15 +296,6 @@ func (i *instance) message() *runnerpb.Instance {
 	}
 
 	return m
-}
-
-// shorten returns reason as one line of about reasonMax bytes of valid UTF-8, which protobuf requires.
-func shorten(reason string) string {
-	reason = cmdline.JoinRemedy(reason)
-	if len(reason) > reasonMax {
-		reason = reason[:reasonMax] + "..."
-	}
-	return strings.ToValidUTF8(reason, "?")
 }
 
 // stopTimers cancels the current epoch's background work and starts a new epoch.

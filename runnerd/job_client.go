@@ -2,15 +2,11 @@ package runnerd
 
 import (
 	"context"
-	"crypto/subtle"
 	"errors"
 	"os"
 	"sync"
 	"syscall"
 	"time"
-
-	"colloid.net/internal/workload"
-	"colloid.net/ipc/attach"
 )
 
 // clientTimeout is how long a job of "colloid run" waits for its client once its image is there.
@@ -21,7 +17,7 @@ var errClientGone = errors.New("colloid run is not connected to it")
 // jobClient connects a job of "colloid run" to the command that created it. The job starts only when that command has
 // attached, and writes to its pipes and not to the log, so no output is lost and the job never runs unattended.
 //
-// It implements command. Only the supervisor's goroutine uses attached and abandoned.
+// It implements access.WaitingJob. Only the supervisor's goroutine uses attached and abandoned.
 type jobClient struct {
 	supervisor *Supervisor
 	instance   *instance
@@ -115,7 +111,7 @@ func (c *jobClient) kill() {
 	}
 }
 
-// Wait implements command.
+// Wait implements access.Command.
 func (c *jobClient) Wait() (int, error) {
 	select {
 	case <-c.finished:
@@ -125,7 +121,7 @@ func (c *jobClient) Wait() (int, error) {
 	}
 }
 
-// Signal implements command. A signal for a job that has not started yet cancels it.
+// Signal implements access.Command. A signal for a job that has not started yet cancels it.
 func (c *jobClient) Signal(number syscall.Signal) error {
 	c.supervisor.post(func() {
 		if c.instance.phase == phaseRunning {
@@ -139,58 +135,14 @@ func (c *jobClient) Signal(number syscall.Signal) error {
 	return nil
 }
 
-// Close implements command.
+// Close implements access.Command.
 func (c *jobClient) Close() { c.supervisor.post(c.kill) }
 
-// attachClient serves the exec request with which "colloid run" attaches to its job. The only argument is the token.
-// It needs no grant, because whoever wrote the job has already chosen what runs.
-func (a *attachments) attachClient(from *session, channel uint64, c *jobClient, r *execRequest) {
-	i := c.instance
-	genuine := len(r.arguments) == 1 &&
-		subtle.ConstantTimeCompare([]byte(workload.ClientDigest(r.arguments[0])), []byte(i.spec.Client)) == 1
-	switch {
-	case !genuine || c.attached:
-		a.attached(from, channel, errors.New("the job belongs to another colloid run"))
-		return
-	case a.execs >= execsMax:
-		a.attached(from, channel, errors.New("too many exec sessions are open on this host: close one"))
-		return
-	}
+// IsAttached implements access.WaitingJob.
+func (c *jobClient) IsAttached() bool { return c.attached }
 
-	e := &execution{gone: make(chan struct{}), quit: a.supervisor.quit, queue: newInputQueue(), inside: c}
-	var standard [3]*os.File
-	err := e.openStreams(r, &standard)
-	var theirs *os.File
-	if err == nil {
-		e.connection, theirs, err = socketPair()
-	}
-
-	if err != nil {
-		e.close()
-		for _, file := range standard {
-			file.Close()
-		}
-		a.attached(from, channel, err)
-		return
-	}
-
-	for i, file := range standard {
-		isPipe := !r.terminal && (i > 0 || r.input) // other files have a path, by which any user could open them
-		if isPipe {
-			_ = file.Chmod(0o666) // lets the job reopen /dev/stdout
-		}
-	}
-
-	e.frames = attach.NewWriter(e.connection)
+// Attach implements access.WaitingJob.
+func (c *jobClient) Attach(standard []*os.File) {
 	c.attached = true
-	c.standard <- standard[:]
-	a.execs++
-
-	go func() {
-		defer e.connection.Close()
-		e.sendExit(e.run())
-		a.supervisor.post(func() { a.execs-- })
-	}()
-
-	a.pass(from, channel, func() (*os.File, error) { return theirs, nil })
+	c.standard <- standard
 }

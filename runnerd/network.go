@@ -198,13 +198,14 @@ func (s *Supervisor) networkMessage() *runnerpb.Network {
 
 // attachResolver passes a DNS socket to meshd.
 func (s *Supervisor) attachResolver(from *session, channel uint64, m *runnerpb.Resolver) {
-	switch network := s.options.Network; {
-	case from.attaching >= attachesMax:
-		s.attachments.attached(from, channel, fmt.Errorf("%d attach requests are already in progress", attachesMax))
+	network := s.options.Network
+	switch err := from.Admit(); {
+	case err != nil:
+		from.Reply(channel, err)
 	case network == nil:
-		s.attachments.attached(from, channel, errors.New("the container network is not set up"))
+		from.Reply(channel, errors.New("the container network is not set up"))
 	default:
-		s.attachments.pass(from, channel, func() (*os.File, error) { return network.ResolverSocket(m.Ipv6, m.Stream) })
+		from.Pass(channel, func() (*os.File, error) { return network.ResolverSocket(m.Ipv6, m.Stream) })
 	}
 }
 

@@ -241,15 +241,15 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 			}
 		}
 
-		defer o.supervisor.copier.wake() // a workload may name it already
+		defer o.supervisor.copier.Wake() // a workload may name it already
 		return show(images.Load(ctx, file, progress, q.Prefixes...))
 	case operator.OperationMissing:
 		send(operator.Reply{Missing: slices.DeleteFunc(q.Blobs, images.HasLoadedBlob)})
 		return nil
 	case operator.OperationList:
-		return show(o.list(ctx))
+		return show(o.supervisor.cleaner.List(ctx))
 	case operator.OperationPrune:
-		return show(o.prune(ctx))
+		return show(o.supervisor.cleaner.Prune(ctx))
 	case operator.OperationRemove:
 		return o.remove(ctx, q.Reference)
 	case operator.OperationCheck:

@@ -21,7 +21,7 @@ func TestAnImageIsUsedBetweenTwoStartsToo(t *testing.T) {
 		{Slot: 2}: one(workload.RuntimeOCI, digest, phaseDenied),
 		{Slot: 3}: one(workload.RuntimeOCI, image.Digest{2}, phaseRunning),
 	}}
-	if n := len(s.instancesOf(digest)); n != 2 {
+	if n := len(housekeepingHost{s}.Users(digest)); n != 2 {
 		t.Errorf("%d instances, want the one that runs and the one that waits", n)
 	}
 }

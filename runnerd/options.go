@@ -67,7 +67,6 @@ const (
 	launchBurst      = 32
 	deniedMax        = 256
 	goneMax          = 1024
-	reasonMax        = 400 // bytes
 	protocolVersion  = 1
 	scratchMode      = 0o700
 	instancesDirName = "instances"

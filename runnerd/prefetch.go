@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/prefetch"
 )
 
@@ -62,5 +63,5 @@ func oneLine(text string) string {
 			return ' '
 		}
 		return r
-	}, shorten(text))
+	}, backend.Shorten(text))
 }

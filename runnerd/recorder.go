@@ -45,7 +45,7 @@ func (r *recorder) check(s *Supervisor) {
 		logs.Prune(state, instances, time.Now().Add(-retention), isTight)
 		logs.PruneSamples(state, time.Now(), isTight)
 
-		usage, host := s.attachments.usage(), s.options.Groups.HostMemory()
+		usage, host := s.access.Usage(), s.options.Groups.HostMemory()
 		s.post(func() {
 			if r.memory.observe(host, s.total.MemoryMiB, usage) {
 				s.relist()

@@ -6,17 +6,17 @@ import (
 
 	"colloid.net/internal/helper"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/access"
 )
 
 // session is a connection from meshd. Only the supervisor goroutine accesses it.
 type session struct {
-	*helper.Session
+	*access.Session
 	fragments []byte // received part of a fragmented Start
 
-	hello     bool // Hello is to be sent
-	network   bool // Network is to be sent
-	listing   bool // Listing is to be sent, once nothing is dirty
-	attaching int  // attach requests being set up
+	hello   bool // Hello is to be sent
+	network bool // Network is to be sent
+	listing bool // Listing is to be sent, once nothing is dirty
 
 	fetches fetchReport
 }
@@ -35,7 +35,7 @@ func (s *Supervisor) Attach(conn *net.UnixConn) error {
 type handler struct{ s *Supervisor }
 
 func (h handler) Connected(fresh *helper.Session) {
-	h.s.session = &session{Session: fresh, network: true}
+	h.s.session = &session{Session: h.s.access.NewSession(fresh), network: true}
 	h.s.prefetch.Connected()
 	h.s.checkPolicy()
 	h.s.resources.check(&h.s.policy.Containers)

@@ -2,7 +2,6 @@ package runnerd
 
 import (
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -15,11 +14,13 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/access"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/hostpath"
+	"colloid.net/runnerd/housekeeping"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
@@ -49,8 +50,8 @@ type Supervisor struct {
 	paths       *hostpath.Finder
 	total       cgroup.Total // the limits of all instances together
 	totalErr    error        // why they are not in force
-	cleaner     cleaner
-	copier      copier
+	cleaner     *housekeeping.Cleaner
+	copier      *housekeeping.Copier
 	recorder    recorder
 	policyFile  *policyfile.File[*policy.Policy]
 	policy      *policy.Policy // the last valid one
@@ -64,9 +65,8 @@ type Supervisor struct {
 	drift       driftWatch
 	session     *session
 	launchSlot  time.Duration
-	attachments attachments
+	access      *access.Server
 	blobs       blobRequests
-	grants      *grants
 	prefetch    *prefetch.Queue
 	verifying   bool // keepRecords is in progress
 	checking    bool // a network check is in progress
@@ -124,12 +124,9 @@ func Open(options Options) (_ *Supervisor, err error) {
 	}
 
 	s.backends, s.containers = openBackends(&s.options, s.containerImages(), s.images, s.trash())
-	s.attachments.supervisor = s
+	s.access = access.New(accessHost{s}, options.Process, s.quit)
 	s.prefetch = prefetch.New(prefetchHost{s}, s.audit)
-	s.grants, err = openGrants(filepath.Join(directory, "grants"), time.Now())
-	if err != nil {
-		slog.Error("cannot load used grants", "error", err)
-	}
+	s.cleaner = housekeeping.NewCleaner(housekeepingHost{s}, s.images, s.containers.Kept, s.audit)
 
 	// Orphans get their records back before adoptAll reads them.
 	s.trash().Empty()
@@ -145,8 +142,11 @@ func Open(options Options) (_ *Supervisor, err error) {
 	// The policy may have changed while no runnerd was running. Unlike s.check, permitOf does not require that the host
 	// can enforce a spec's limits, so a missing cgroup controller stops no adopted instance.
 	s.enforcePolicy(func(spec *workload.Spec) (policy.Permit, error) { return permitOf(s.policy, spec) })
-	s.cleaner.start(s)
-	s.copier.start(s)
+	if s.containerImages() != nil {
+		go (&layerWatch{s: s}).run()
+	}
+
+	s.copier = housekeeping.StartCopier(housekeepingHost{s}, s.images, s.quit)
 	s.autoPorts.update(s)
 	go s.loop()
 	return s, nil
@@ -200,7 +200,7 @@ func (s *Supervisor) loop() {
 			s.keepRecords()
 			s.checkTrouble()
 			s.findLimitHits()
-			s.cleaner.check()
+			s.cleaner.Check()
 			s.recorder.check(s)
 			s.checkNetwork()
 			s.publisher.update()
@@ -285,7 +285,7 @@ func (s *Supervisor) forget(i *instance) {
 	delete(s.instances, i.id)
 	s.announceGone(&runnerpb.Instance{
 		Id: i.id.Message(), Key: i.key, State: runnerpb.InstanceState_INSTANCE_GONE,
-		ExitCode: int32(i.exitCode), Restarts: i.restarts, Reason: shorten(i.reason),
+		ExitCode: int32(i.exitCode), Restarts: i.restarts, Reason: backend.Shorten(i.reason),
 	})
 }
 

@@ -75,7 +75,7 @@ var layers = [][]string{
 	{"runnerd/policy"},
 	{"runnerd/hostpath", "runnerd/podnet", "runnerd/shim", "runnerd/image", "runnerd/wasm"},
 	{"runnerd/logs", "runnerd/backend"},
-	{"runnerd/prefetch"},
+	{"runnerd/access", "runnerd/housekeeping", "runnerd/prefetch"},
 	{"runnerd"},
 	{"runnerd/guest"},
 	{"cli/host/requirements"},

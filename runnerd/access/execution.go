@@ -1,4 +1,4 @@
-package runnerd
+package access
 
 import (
 	"errors"
@@ -20,21 +20,21 @@ import (
 type execution struct {
 	connection *os.File
 	frames     *attach.Writer
-	inside     command
+	inside     Command
 	terminal   *os.File          // pty master, or nil
 	input      *os.File          // the command's standard input, or nil
 	queue      *inputQueue       // buffers input; nil for a copy, which takes no signals
 	holder     *shim.InputHolder // nil without an input pipe, and for a copy, whose archive marks its own end
 	outputs    []output
 	exited     atomic.Bool
-	cutShort   atomic.Bool   // a pipe was still open when the wait for more output ended
-	gone       chan struct{} // closed when the command exits
-	quit       chan struct{} // closed when runnerd stops
-	tidies     bool          // on EOF the command removes partial files and exits
+	cutShort   atomic.Bool     // a pipe was still open when the wait for more output ended
+	gone       chan struct{}   // closed when the command exits
+	quit       <-chan struct{} // closed when runnerd stops
+	tidies     bool            // on EOF the command removes partial files and exits
 }
 
-// command is the process at the far end of an execution.
-type command interface {
+// Command is the process at the far end of an operator's connection.
+type Command interface {
 	// Wait returns the exit code. It is called once.
 	Wait() (code int, err error)
 	Signal(syscall.Signal) error
@@ -202,7 +202,7 @@ func (e *execution) run() attach.Exit {
 	e.close()
 	exit := attach.Exit{Code: int32(min(max(code, -1), 255))}
 	if err != nil {
-		exit = attach.Exit{Code: -1, Reason: shorten(err.Error())}
+		exit = attach.Exit{Code: -1, Reason: backend.Shorten(err.Error())}
 	} else if code == 0 && e.cutShort.Load() {
 		exit = attach.Exit{Code: -1, Reason: "the command exited with code 0, but a process that it started still has " +
 			"its output open, which may be incomplete: wait for that process, or redirect its output"}

@@ -1,4 +1,4 @@
-package runnerd
+package housekeeping
 
 import (
 	"time"
@@ -11,12 +11,10 @@ import (
 const deletedFilesGrace = 24 * time.Hour
 
 // collectFiles removes the kept container files that no workload can use again.
-func (c *cleaner) collectFiles(space image.Space) {
-	kept := c.s.containers.Kept
-
+func (c *Cleaner) collectFiles(space image.Space) {
 	// meshd answers for their digests as it does for those of images.
 	var owners []image.Image
-	for _, digest := range kept.Prune() {
+	for _, digest := range c.kept.Prune() {
 		owners = append(owners, image.Image{Digest: digest})
 	}
 
@@ -31,6 +29,6 @@ func (c *cleaner) collectFiles(space image.Space) {
 	}
 
 	for i := range owners {
-		kept.Expire(owners[i].Digest, uses[i] == runnerpb.ImageUse_IMAGE_UNUSED, grace)
+		c.kept.Expire(owners[i].Digest, uses[i] == runnerpb.ImageUse_IMAGE_UNUSED, grace)
 	}
 }

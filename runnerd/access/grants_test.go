@@ -1,4 +1,4 @@
-package runnerd
+package access
 
 import (
 	"bytes"
@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -135,4 +136,31 @@ func TestUsedGrantsAreBounded(t *testing.T) {
 	if _, err := g.use(raw, "spread.web", [32]byte{}, p, now.Add(2*time.Minute)); err != nil || len(g.used) != 1 {
 		t.Fatal(err, len(g.used))
 	}
+}
+
+// FuzzParseGrants checks that no used nonce is lost.
+func FuzzParseGrants(f *testing.F) {
+	g := &grants{floor: 5, used: map[[grant.NonceSize]byte]int64{{1}: 7, {2}: 8}}
+	f.Add(g.encode())
+	f.Add(make([]byte, 8+grantSize-1))
+	f.Add(bytes.Repeat([]byte{1}, 8+2*grantSize))
+
+	f.Fuzz(func(t *testing.T, text []byte) {
+		g := &grants{used: map[[grant.NonceSize]byte]int64{}}
+		if !g.parse(text) {
+			if g.floor != 0 || len(g.used) > 0 {
+				t.Fatalf("rejected input changed the state: %+v", g)
+			}
+			return
+		}
+
+		if len(g.used) > grantsMax {
+			t.Fatalf("%d grants", len(g.used))
+		}
+
+		again := &grants{used: map[[grant.NonceSize]byte]int64{}}
+		if !again.parse(g.encode()) || !reflect.DeepEqual(again, g) {
+			t.Fatalf("%+v became %+v", g, again)
+		}
+	})
 }

@@ -1,4 +1,4 @@
-package runnerd
+package housekeeping
 
 import (
 	"cmp"
@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
-	"colloid.net/internal/diskbudget"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/image"
 )
 
@@ -31,48 +31,50 @@ const (
 	queryTimeout = 5 * time.Second
 )
 
-// cleaner removes unused images, and notices a full disk. Only the supervisor goroutine accesses the fields below answers.
-type cleaner struct {
-	s       *Supervisor
+// Cleaner removes unused images, and notices a full disk. List, Prune and Remove must be called outside the host's loop, and its
+// other methods on the loop.
+type Cleaner struct {
+	host    Host
+	images  *image.Client
+	kept    *oci.KeptFiles
+	audit   *audit.Log
 	answers chan *runnerpb.ImageUses
 
+	// Only the loop accesses the rest.
 	queries    uint64
 	collecting bool
 	collected  time.Time // when the last collection began
 	changed    time.Time // the images' time of change that it saw
 	diskFull   bool
-	blocked    bool // the disk is tight, but meshd does not say which images are needed
+	blocked    bool
 }
 
-func (c *cleaner) start(s *Supervisor) {
-	c.s = s
-	c.answers = make(chan *runnerpb.ImageUses, 1)
-	c.collected = time.Now()
-	if s.containerImages() != nil {
-		go (&layerWatch{s: s}).run()
-	}
+// NewCleaner returns a cleaner that does nothing until Check is called.
+func NewCleaner(host Host, images *image.Client, kept *oci.KeptFiles, log *audit.Log) *Cleaner {
+	return &Cleaner{host: host, images: images, kept: kept, audit: log, answers: make(chan *runnerpb.ImageUses, 1), collected: time.Now()}
 }
 
-// isTight reports whether a disk is so full that caches give way.
-func isTight(space image.Space) bool {
-	return int64(space.Free) < diskbudget.Caches.Of(int64(space.Total))
-}
+// IsDiskFull reports whether the free space was below the floor for images at the last check.
+func (c *Cleaner) IsDiskFull() bool { return c.diskFull }
 
-// check updates the disk alarm, and starts a collection if one is due.
-func (c *cleaner) check() {
-	space := c.s.images.Space()
+// IsBlocked reports whether the disk is tight, but meshd does not say which images are needed.
+func (c *Cleaner) IsBlocked() bool { return c.blocked }
+
+// Check updates the disk alarm, and starts a collection if one is due.
+func (c *Cleaner) Check() {
+	space := c.images.Space()
 	if isFull := space.Free < space.Floor; isFull != c.diskFull {
 		c.diskFull = isFull
-		c.s.relist()
+		c.host.Relist()
 	}
 
 	// Only meshd knows which images the cluster needs.
-	if c.collecting || c.s.session == nil {
+	if c.collecting || !c.host.IsConnected() {
 		return
 	}
 
-	count, changed := c.s.images.Count()
-	shortage, isNew, idle := c.s.images.TakeShortage(), !changed.Equal(c.changed), time.Since(c.collected)
+	count, changed := c.images.Count()
+	shortage, isNew, idle := c.images.TakeShortage(), !changed.Equal(c.changed), time.Since(c.collected)
 	forSpace := isTight(space) && (isNew || idle > tightInterval)
 	forCount := isNew && count > spareImages
 	isDue := shortage != nil || forSpace || forCount
@@ -86,8 +88,8 @@ func (c *cleaner) check() {
 	c.collected = time.Now()
 	c.changed = changed
 
-	c.s.work.Go(func() {
-		c.s.images.RemoveOldBlobs()
+	c.host.Go(func() {
+		c.images.RemoveOldBlobs()
 		c.collectFiles(space)
 		removed, err := 0, error(nil)
 		if count > 0 {
@@ -97,25 +99,25 @@ func (c *cleaner) check() {
 			slog.Warn("cannot remove unused images", "error", err)
 		}
 
-		c.s.post(func() {
+		c.host.Post(func() {
 			c.collecting = false
-			isBlocked := errors.Is(err, errNoAnswer) && isTight(space)
+			isBlocked := errors.Is(err, ErrNoAnswer) && isTight(space)
 			madeRoom := shortage != nil && removed > 0 // meshd repeats its failed prefetches after a Hello
 			if madeRoom || isBlocked != c.blocked {
 				c.blocked = isBlocked
-				c.s.relist()
+				c.host.Relist()
 			}
 		})
 	})
 }
 
-// errNoAnswer is the usual result of a query while the cell boots.
-var errNoAnswer = errors.New("meshd does not say which images are needed: the host is booting or isolated, or a workload is invalid")
+// ErrNoAnswer is the usual result of a query while the cell boots.
+var ErrNoAnswer = errors.New("meshd does not say which images are needed: the host is booting or isolated, or a workload is invalid")
 
 // collect removes images and returns their number. shortage may be nil.
-func (c *cleaner) collect(shortage *image.Shortage) (removed int, err error) {
+func (c *Cleaner) collect(shortage *image.Shortage) (removed int, err error) {
 	ctx := context.Background()
-	images, err := c.s.images.List(ctx)
+	images, err := c.images.List(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -126,21 +128,21 @@ func (c *cleaner) collect(shortage *image.Shortage) (removed int, err error) {
 	}
 
 	candidates := removable(images, uses, time.Now())
-	wanted := spaceToFree(shortage, c.s.images.Space().Free, candidates)
+	wanted := spaceToFree(shortage, c.images.Space().Free, candidates)
 	for _, one := range candidates {
-		space := c.s.images.Space()
+		space := c.images.Space()
 		needsSpace := space.Free < wanted || isTight(space)
 		isKept := one.onlyForSpace && !needsSpace
 		if isKept || c.isUsedHere(one.Digest) {
 			continue
 		}
-		if err := c.s.images.Remove(ctx, one.Digest); err != nil {
+		if err := c.images.Remove(ctx, one.Digest); err != nil {
 			slog.Warn("cannot remove an unused image", "image", one.Digest, "error", err)
 			continue
 		}
 
 		slog.Info("removed an unused image", "image", one.Digest, "names", one.References)
-		c.s.audit.Record(audit.Source{}, "remove image "+one.Digest.String(), "unused")
+		c.audit.Record(audit.Source{}, "remove image "+one.Digest.String(), "unused")
 		removed++
 	}
 
@@ -168,21 +170,21 @@ func spaceToFree(shortage *image.Shortage, free uint64, candidates []candidate) 
 	return shortage.Wanted
 }
 
-func (c *cleaner) isUsedHere(digest image.Digest) bool {
+func (c *Cleaner) isUsedHere(digest image.Digest) bool {
 	used := true // if the supervisor has stopped
-	c.s.do(func() { used = len(c.s.instancesOf(digest)) > 0 || c.s.prefetch.Pinned(digest) })
+	c.host.Do(func() { used = len(c.host.Users(digest)) > 0 || c.host.IsPinned(digest) })
 	return used
 }
 
 // ask returns meshd's answer for each image.
-func (c *cleaner) ask(images []image.Image) (uses []runnerpb.ImageUse, err error) {
+func (c *Cleaner) ask(images []image.Image) (uses []runnerpb.ImageUse, err error) {
 	for part := range slices.Chunk(images, runnerpb.ImageQueryMax) {
 		query := new(runnerpb.ImageQuery)
 		for i := range part {
 			query.Digests = append(query.Digests, part[i].Digest[:])
 		}
 
-		c.s.do(func() {
+		c.host.Do(func() {
 			c.queries++
 			query.Number = c.queries
 			select {
@@ -190,9 +192,7 @@ func (c *cleaner) ask(images []image.Image) (uses []runnerpb.ImageUse, err error
 			default:
 			}
 
-			if c.s.session != nil {
-				c.s.session.Send(&runnerpb.Event{Body: &runnerpb.Event_ImageQuery{ImageQuery: query}})
-			}
+			c.host.Send(&runnerpb.Event{Body: &runnerpb.Event_ImageQuery{ImageQuery: query}})
 		})
 
 		select {
@@ -202,15 +202,15 @@ func (c *cleaner) ask(images []image.Image) (uses []runnerpb.ImageUse, err error
 			}
 			uses = append(uses, answer.Uses...)
 		case <-time.After(queryTimeout):
-			return nil, errNoAnswer
+			return nil, ErrNoAnswer
 		}
 	}
 
 	return uses, nil
 }
 
-// answered delivers meshd's answer to the latest query.
-func (c *cleaner) answered(answer *runnerpb.ImageUses) {
+// Answered delivers meshd's answer to the latest query.
+func (c *Cleaner) Answered(answer *runnerpb.ImageUses) {
 	if answer.Number != c.queries {
 		return
 	}

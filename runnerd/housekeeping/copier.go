@@ -1,4 +1,4 @@
-package runnerd
+package housekeeping
 
 import (
 	"context"
@@ -20,46 +20,49 @@ const (
 	copiesRetry    = time.Second
 )
 
-// copier keeps the copies of pushed images that meshd asks for. It works on a goroutine of its own.
-type copier struct {
-	s       *Supervisor
+// Copier keeps the copies of pushed images that meshd asks for. It works on a goroutine of its own.
+type Copier struct {
+	host    Host
+	images  *image.Client
 	list    atomic.Pointer[runnerpb.KeepImages] // nil until meshd has sent one
 	changed chan struct{}
 }
 
-func (c *copier) start(s *Supervisor) {
-	c.s = s
-	c.changed = make(chan struct{}, 1)
+// StartCopier returns a copier that works until quit is closed.
+func StartCopier(host Host, images *image.Client, quit <-chan struct{}) *Copier {
+	c := &Copier{host: host, images: images, changed: make(chan struct{}, 1)}
 
 	ctx, cancel := context.WithCancel(context.Background())
-	s.work.Go(func() { c.run(ctx) })
+	host.Go(func() { c.loop(ctx) })
 	go func() {
-		<-s.quit
+		<-quit
 		cancel()
 	}()
+	return c
 }
 
-// receive takes in a new list.
-func (c *copier) receive(list *runnerpb.KeepImages) error {
+// Receive takes in a new list. It returns an error if the list is malformed.
+func (c *Copier) Receive(list *runnerpb.KeepImages) error {
 	isMalformed := func(i *runnerpb.KeepImage) bool { return len(i.GetDigest()) != sha256.Size }
 	if len(list.GetImages()) > runnerpb.KeepImagesMax || slices.ContainsFunc(list.GetImages(), isMalformed) {
 		return errors.New("malformed list of images to keep")
 	}
 
 	c.list.Store(list)
-	c.wake()
+	c.Wake()
 	return nil
 }
 
-func (c *copier) wake() {
+// Wake makes the copier check the images now.
+func (c *Copier) Wake() {
 	select {
 	case c.changed <- struct{}{}:
 	default:
 	}
 }
 
-func (c *copier) run(ctx context.Context) {
-	copies := c.s.images.Copies()
+func (c *Copier) loop(ctx context.Context) {
+	copies := c.images.Copies()
 	delay, retry := copiesInterval, copiesRetry
 	for {
 		select {
@@ -79,9 +82,9 @@ func (c *copier) run(ctx context.Context) {
 }
 
 // update makes the copies match a list, and reports whether it has succeeded.
-func (c *copier) update(ctx context.Context, copies *image.Copies, list *runnerpb.KeepImages) bool {
+func (c *Copier) update(ctx context.Context, copies *image.Copies, list *runnerpb.KeepImages) bool {
 	// A copy that gave way returns only once there is much more space, so that it is not fetched again and again.
-	space := c.s.images.Space()
+	space := c.images.Space()
 	isRoomy := int64(space.Free) >= 2*diskbudget.Caches.Of(int64(space.Total))
 
 	var wanted, missing []image.Digest
@@ -118,8 +121,8 @@ func (c *copier) update(ctx context.Context, copies *image.Copies, list *runnerp
 	return ok
 }
 
-func (c *copier) report(kept [][]byte) (sent bool) {
+func (c *Copier) report(kept [][]byte) (sent bool) {
 	event := &runnerpb.Event{Body: &runnerpb.Event_KeptImages{KeptImages: &runnerpb.KeptImages{Digests: kept}}}
-	c.s.do(func() { sent = c.s.session != nil && c.s.session.Send(event) })
+	c.host.Do(func() { sent = c.host.Send(event) })
 	return sent
 }

@@ -1,4 +1,4 @@
-package runnerd
+package access
 
 import (
 	"cmp"
@@ -15,8 +15,8 @@ import (
 	"colloid.net/internal/background"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
-	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 )
@@ -33,6 +33,13 @@ type execRequest struct {
 	copy bool
 	path string
 	into bool
+}
+
+func requestOf(x *runnerpb.Exec) *execRequest {
+	return &execRequest{
+		arguments: x.Arguments, user: x.User, environment: x.Environment,
+		terminal: x.Terminal, input: x.Input, rows: uint16(x.Rows), columns: uint16(x.Columns),
+	}
 }
 
 func (r *execRequest) String() string {
@@ -80,41 +87,40 @@ func (r *execRequest) validate() error {
 }
 
 // attachExec verifies an operator's grant and starts a command with the instance's user, cgroup and namespaces.
-func (a *attachments) attachExec(from *session, channel uint64, i *instance, grant []byte, r *execRequest) {
-	what := fmt.Sprintf("%s in %s %s", r, i.id, quoteKey(i.key))
-	job, operator, err := a.permitExec(i, grant, r)
+func (s *Server) attachExec(from *Session, channel uint64, i Instance, grant []byte, r *execRequest) {
+	what := fmt.Sprintf("%s in %s %.100q", r, i.ID, i.Key)
+	job, operator, err := s.permitExec(i, grant, r)
 	if err != nil {
-		a.supervisor.audit.Denied(from.Source(), what, err.Error())
-		a.attached(from, channel, err)
+		s.process.Audit.Denied(from.Source(), what, err.Error())
+		from.Reply(channel, err)
 		return
 	}
 
-	a.supervisor.audit.Record(from.Source(), what, "allowed: grant of operator "+operator)
-	a.supervisor.grants.save(a.supervisor.writer)
-	process := i.process
+	s.process.Audit.Record(from.Source(), what, "allowed: grant of operator "+operator)
+	s.grants.save(&s.process.Writer)
 
-	a.execs++
-	a.pass(from, channel, func() (*os.File, error) {
+	s.execs++
+	from.Pass(channel, func() (*os.File, error) {
 		var ours, theirs *os.File
-		err := a.supervisor.awaitGrant(i, process)
+		err := s.awaitGrant(i)
 		if err == nil {
 			ours, theirs, err = socketPair()
 		}
 		if err != nil {
-			a.supervisor.audit.Record(audit.Source{}, what, "ended: "+err.Error())
-			a.supervisor.post(func() { a.execs-- })
+			s.process.Audit.Record(audit.Source{}, what, "ended: "+err.Error())
+			s.host.Post(func() { s.execs-- })
 			return nil, err
 		}
 
 		if r.is(attach.CommandRestart) { // execute then runs no command, and only sends the client an exit status
-			a.supervisor.do(func() { a.supervisor.forceRestart(i, "restarted by operator "+operator) })
+			s.host.Do(func() { s.host.Restart(i.ID, "restarted by operator "+operator) })
 		}
 
 		go func() {
-			outcome := a.execute(job, r, ours)
-			a.supervisor.post(func() {
-				a.execs--
-				a.supervisor.audit.Record(audit.Source{}, what, "ended: "+outcome)
+			outcome := s.execute(job, r, ours)
+			s.host.Post(func() {
+				s.execs--
+				s.process.Audit.Record(audit.Source{}, what, "ended: "+outcome)
 			})
 		}()
 
@@ -124,20 +130,20 @@ func (a *attachments) attachExec(from *session, channel uint64, i *instance, gra
 
 // awaitGrant waits until the use of a grant and its audit entry are written, and checks that the instance still has the same
 // process. It gives up early, because a command must not run long after its operator has left.
-func (s *Supervisor) awaitGrant(i *instance, process procfs.Process) error {
+func (s *Server) awaitGrant(i Instance) error {
 	err := background.ErrStalled
 	select {
-	case <-s.writer.Flushed():
-		err = s.writer.Failure(s.grants.path)
+	case <-s.process.Writer.Flushed():
+		err = s.process.Writer.Failure(s.grants.path)
 	case <-time.After(background.AlarmAfter):
 	}
 	if err != nil {
 		return fmt.Errorf("cannot record the use of the grant: %w", err)
 	}
 
-	var isRunning bool
-	s.do(func() { isRunning = i.phase == phaseRunning && i.process == process })
-	if !isRunning {
+	var now Instance
+	s.host.Do(func() { now, _ = s.host.Instance(i.ID) })
+	if !now.IsRunning || now.Process != i.Process {
 		return errors.New("the instance is not running")
 	}
 
@@ -146,47 +152,31 @@ func (s *Supervisor) awaitGrant(i *instance, process procfs.Process) error {
 
 // permitExec checks a request against the instance and the current host policy, and consumes its grant. It returns the
 // job to run and the operator's name.
-func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*backend.Job, string, error) {
+func (s *Server) permitExec(i Instance, grant []byte, r *execRequest) (*backend.Job, string, error) {
 	switch {
-	case i.spec.Runtime == workload.RuntimeWasm:
+	case i.Spec.Runtime == workload.RuntimeWasm:
 		return nil, "", errors.New("exec and cp are not supported for modules")
-	case r.is(attach.CommandRestart) && i.spec.Restart == workload.RestartNever:
+	case r.is(attach.CommandRestart) && i.Spec.Restart == workload.RestartNever:
 		return nil, "", errors.New("its restart policy is never: restart the whole workload instead")
-	case r.user != "" && i.spec.Runtime != workload.RuntimeOCI:
+	case r.user != "" && i.Spec.Runtime != workload.RuntimeOCI:
 		return nil, "", errors.New("--user works only in containers; host policy fixes the user of a process")
-	case a.execs >= execsMax:
+	case s.execs >= execsMax:
 		return nil, "", fmt.Errorf("%d exec sessions are already open on this host: close one", execsMax)
 	}
 
-	if err := cmp.Or(r.validate(), a.supervisor.writer.Admit()); err != nil {
+	if err := cmp.Or(r.validate(), s.process.Writer.Admit()); err != nil {
 		return nil, "", err
 	}
 
-	a.supervisor.checkPolicy()
-	if err := a.supervisor.policyFile.Err(); err != nil {
-		return nil, "", err
-	}
-	if i.phase != phaseRunning { // checkPolicy may have stopped it
-		return nil, "", errors.New("the instance is not running")
-	}
-
-	permit, err := a.supervisor.check(i.spec)
+	job, signers, err := s.host.PermitExec(i.ID)
 	if err != nil {
 		return nil, "", err
 	}
 
-	operator, err := a.supervisor.grants.use(grant, i.key, r.digest(), a.supervisor.verifier.withAdmins(a.supervisor.policy),
-		time.Now())
+	operator, err := s.grants.use(grant, i.Key, r.digest(), signers, time.Now())
 	if err != nil {
 		return nil, "", err
 	}
-
-	job := a.supervisor.newJob(i, permit)
-	if job.Group != "" && job.Groups != nil {
-		job.Config.Cgroup = job.Groups.Path(job.Group)
-	}
-
-	job.Operator = true
 	return job, operator, nil
 }
 
@@ -241,7 +231,7 @@ func (r *execRequest) shimArguments(root string) []string {
 }
 
 // execute runs a command over connection and returns its outcome for the audit log.
-func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.File) string {
+func (s *Server) execute(job *backend.Job, r *execRequest, connection *os.File) string {
 	defer connection.Close()
 
 	if r.is(attach.CommandRestart) { // attachExec has begun the restart
@@ -249,7 +239,7 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 		return "restarting"
 	}
 
-	e := &execution{connection: connection, frames: attach.NewWriter(connection), gone: make(chan struct{}), quit: a.supervisor.quit,
+	e := &execution{connection: connection, frames: attach.NewWriter(connection), gone: make(chan struct{}), quit: s.quit,
 		tidies: r.copy && r.into}
 	if !r.copy { // see execution.queue
 		e.queue = newInputQueue()
@@ -257,7 +247,7 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 
 	var exit attach.Exit
 	if err := e.start(job, r); err != nil {
-		exit = attach.Exit{Code: codeNotFound, Reason: shorten(err.Error())}
+		exit = attach.Exit{Code: codeNotFound, Reason: backend.Shorten(err.Error())}
 		if job.Spec.Runtime == workload.RuntimeOCI {
 			exit.Code = codeNotInvoked
 		}

@@ -1,4 +1,4 @@
-package runnerd
+package access
 
 import (
 	"bytes"
@@ -18,24 +18,24 @@ import (
 // usageIntervalMin is the minimum sampling interval.
 const usageIntervalMin = time.Second
 
-// attachUsage streams resource usage until the reader disconnects.
-func (a *attachments) attachUsage(from *session, channel uint64, m *runnerpb.Usage) {
-	if a.usages >= usagesMax {
-		a.attached(from, channel, fmt.Errorf("%d usage streams are already open on this host: close one", usagesMax))
+// AttachUsage streams resource usage until the reader disconnects.
+func (s *Server) AttachUsage(from *Session, channel uint64, m *runnerpb.Usage) {
+	if s.usages >= usagesMax {
+		from.Reply(channel, fmt.Errorf("%d usage streams are already open on this host: close one", usagesMax))
 		return
 	}
 
 	interval := time.Duration(m.GetIntervalMilliseconds()) * time.Millisecond
-	a.attachPipe(from, channel, &a.usages, func(to *pipeSink) error {
+	s.attachPipe(from, channel, &s.usages, func(to *pipeSink) error {
 		if m.GetHistory() {
 			send := func(sample []byte) error { return to.frame(attach.KindUsage, sample) }
-			if err := logs.CopySamples(a.supervisor.options.Directory, send); err != nil {
+			if err := logs.CopySamples(s.process.Directory, send); err != nil {
 				return err
 			}
 		}
 
 		for {
-			picture := a.usage()
+			picture := s.Usage()
 			if err := to.frame(attach.KindUsage, picture.Encode()); err != nil {
 				return err
 			}
@@ -56,18 +56,14 @@ type measured struct {
 	group   cgroup.Group
 }
 
-// usage samples all running instances. It must not run on the supervisor goroutine.
-func (a *attachments) usage() attach.Usage {
+// Usage samples all running instances. It must not run on the supervisor goroutine.
+func (s *Server) Usage() attach.Usage {
 	var list []measured
-	a.supervisor.do(func() {
-		for _, i := range a.supervisor.instances {
-			if i.phase != phaseRunning {
-				continue
-			}
-			r := a.supervisor.runOf(i)
-			list = append(list, measured{process: i.process, group: r.GroupPath(), usage: attach.InstanceUsage{
-				Key: i.key, Slot: i.id.Slot, Digest: fmt.Sprintf("%016x", i.id.Digest), PID: i.process.PID,
-				Restarts: i.restarts,
+	s.host.Do(func() {
+		for _, i := range s.host.Running() {
+			list = append(list, measured{process: i.Process, group: i.Group, usage: attach.InstanceUsage{
+				Key: i.Key, Slot: i.ID.Slot, Digest: fmt.Sprintf("%016x", i.ID.Digest), PID: i.Process.PID,
+				Restarts: i.Restarts,
 			}})
 		}
 	})

@@ -1,4 +1,4 @@
-package runnerd
+package access
 
 import (
 	"encoding/binary"
