@@ -16,6 +16,7 @@ import (
 
 	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/volumepb"
 )
 
 // hashedSizeMax is the size up to which a file's content is part of a fingerprint, so that a fresh checkout has the same
@@ -185,7 +186,7 @@ func (t *localTree) headerOf(e filetree.Entry, top string) (*tar.Header, error) 
 
 	header.PAXRecords = map[string]string{}
 	for name, value := range attributes {
-		header.PAXRecords["SCHILY.xattr."+name] = value
+		header.PAXRecords[volumepb.XattrKey(name)] = value
 	}
 	return header, nil
 }

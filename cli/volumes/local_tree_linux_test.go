@@ -13,7 +13,7 @@ func TestArchiveKeepsHardLinksAndAttributes(t *testing.T) {
 	directory := t.TempDir()
 	os.WriteFile(directory+"/a", []byte("film"), 0o600)
 	os.Link(directory+"/a", directory+"/b")
-	hasAttributes := unix.Setxattr(directory+"/a", "user.tag", []byte("seen\x00"), 0) == nil
+	hasAttributes := unix.Setxattr(directory+"/a", "user.tag=a", []byte("seen\x00"), 0) == nil
 
 	var content bytes.Buffer
 	tree := mustScan(t, directory, nil)
@@ -23,7 +23,7 @@ func TestArchiveKeepsHardLinksAndAttributes(t *testing.T) {
 
 	archive := tar.NewReader(&content)
 	archive.Next()
-	if file, _ := archive.Next(); hasAttributes && file.PAXRecords["SCHILY.xattr.user.tag"] != "seen\x00" {
+	if file, _ := archive.Next(); hasAttributes && file.PAXRecords["SCHILY.xattr.user.tag%3Da"] != "seen\x00" {
 		t.Errorf("got %+v", file)
 	}
 	if link, _ := archive.Next(); link.Typeflag != tar.TypeLink || link.Linkname != "data/a" {

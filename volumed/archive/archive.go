@@ -7,7 +7,6 @@
 package archive
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -78,7 +77,7 @@ func UnpackExport(tree string, r *replica.Replica, reserve int64, export func(io
 
 	dropped, err = unpack(archive, tree, reserve)
 	archive.Close()
-	return cmp.Or(dropped, <-omitted), err
+	return joinNotes(<-omitted, dropped), err
 }
 
 // CountProgress returns a writer that adds the length of its input to a replica's progress.
@@ -89,4 +88,12 @@ type progressWriter struct{ replica *replica.Replica }
 func (w progressWriter) Write(p []byte) (int, error) {
 	w.replica.Progress.Add(uint64(len(p)))
 	return len(p), nil
+}
+
+// joinNotes combines what an export has omitted with what the import has dropped. Either may be empty.
+func joinNotes(omitted, dropped string) string {
+	if omitted == "" || dropped == "" {
+		return omitted + dropped
+	}
+	return omitted + "; " + dropped
 }

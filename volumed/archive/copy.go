@@ -2,7 +2,6 @@ package archive
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -81,7 +80,7 @@ func (o *Original) Unpack(ctx context.Context, tree string, r *replica.Replica, 
 		}
 
 		for _, note := range last.GetNotes() {
-			omitted = fmt.Sprintf("%.300s", note.Text)
+			omitted = fmt.Sprintf("%.2000s", note.Text)
 		}
 		return err
 	})
@@ -89,7 +88,7 @@ func (o *Original) Unpack(ctx context.Context, tree string, r *replica.Replica, 
 		return err
 	}
 
-	dropped = cmp.Or(dropped, omitted)
+	dropped = joinNotes(omitted, dropped)
 	if dropped != "" {
 		r.NoteIncomplete(dropped)
 	}

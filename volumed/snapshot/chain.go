@@ -196,9 +196,10 @@ func (c *chainReader) Read(p []byte) (int, error) {
 // readArchive cuts the files of a snapshot's archive into the chunks that its manifest lists.
 func (c *chainReader) readArchive(s *Snapshot) error {
 	data := make([]byte, cas.ChunkMax)
+	omitted := newOmissions()
 	err := s.Walk(c.store, func(e *volumepb.Entry) error {
-		if isDevice(e.Mode) {
-			return nil
+		if omitted.skipsStored(e) {
+			return nil // the index has its chunks
 		}
 
 		// Package tar reads only the header and the map of holes. It would return every hole as zeros, which can take hours.

@@ -1,11 +1,9 @@
 package snapshot
 
 import (
-	"archive/tar"
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -39,7 +37,8 @@ func (f *fixture) piece(base, s *Snapshot) []byte {
 		return piece.Bytes()
 	}
 
-	must(f.t, s.WriteIndex(f.store, &piece), s.Export(f.store, &archive))
+	must(f.t, s.WriteIndex(f.store, &piece))
+	omissionsOf(f.t, s.Export(f.store, &archive))
 	for part := range slices.Chunk(archive.Bytes(), 100_000) {
 		protodelim.MarshalTo(&piece, &volumepb.Delta{Archive: part})
 	}
@@ -117,9 +116,8 @@ func TestScatteredDataCannotInflateAnArchive(t *testing.T) {
 			data = append(data, region{i * distance, 4096})
 		}
 
-		h := &tar.Header{Name: "a", Size: data[regionsMax].end(), PAXRecords: map[string]string{}}
-		if err := newArchiveWriter(io.Discard).writeFile(h, data, func(region) error { return nil }); (err == nil) != isArchived {
-			t.Errorf("%d bytes apart: %v", distance, err)
+		if isScattered(data, data[regionsMax].end()) == isArchived {
+			t.Errorf("%d bytes apart: archived is %t", distance, !isArchived)
 		}
 	}
 }

@@ -25,10 +25,23 @@ const (
 )
 
 // WriteIndex writes the records that begin a chain. The archive from Export has to follow them; see volumepb.Delta.
+// The records have all that the archive omits, so the chain is complete.
 func (s *Snapshot) WriteIndex(store *cas.Store, w io.Writer) error {
 	d := newDiffer(store, w)
 	d.write(&volumepb.Delta{Header: s.Raw})
 	d.writeManifest(s.Manifest, nil)
+
+	omitted := newOmissions()
+	err := s.Walk(store, func(e *volumepb.Entry) error {
+		if omitted.skipsStored(e) {
+			d.writeFile(e.Extents, nil)
+		}
+		return d.err
+	})
+	if err != nil {
+		return err
+	}
+
 	return d.finish()
 }
 

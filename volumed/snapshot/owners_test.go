@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/fence"
+	"colloid.net/ipc/volumepb"
 )
 
 // aclFor returns an ACL that lets a user read.
@@ -27,7 +28,7 @@ func TestImportedFilesBelongToTheVolumeRange(t *testing.T) {
 
 	var input bytes.Buffer
 	archive := tar.NewWriter(&input)
-	acl := map[string]string{paxXattr + fence.AccessACL: string(aclFor(72))}
+	acl := map[string]string{volumepb.XattrKey(fence.AccessACL): string(aclFor(72))}
 	must(t, archive.WriteHeader(&tar.Header{Name: "data/unlisted/file", Mode: 0o440, Uid: 70, Gid: fence.IDCount + 71, PAXRecords: acl}))
 	must(t, archive.WriteHeader(&tar.Header{Name: "data/shared/", Typeflag: tar.TypeDir, Mode: 0o2775, Gid: 33}), archive.Close())
 	must(t, Import(&input, root, 0, func(string) {}))

@@ -375,7 +375,7 @@ func (p *pass) record(ctx context.Context, parent *os.File, path string, stat *u
 	}
 
 	n := node{path: path, mode: stat.Mode, uid: fence.InnerID(stat.Uid), gid: fence.InnerID(stat.Gid),
-		mtime: stat.Mtim.Nano()}
+		mtime: entryTime(time.Unix(stat.Mtim.Unix()))}
 	p.volatile = p.volatile || !settled(stat, p.Time)
 	switch stat.Mode & unix.S_IFMT {
 	case unix.S_IFLNK:

@@ -31,7 +31,8 @@ func (r region) end() int64 { return r.offset + r.length }
 // archiveWriter is a tar.Writer that can also write files with holes, in GNU tar's PAX format 1.0.
 type archiveWriter struct {
 	*tar.Writer
-	output *divertible
+	output  *divertible
+	omitted *Omissions
 	// placeholder stands for sparsePrefix while package tar, which drops such records, encodes a header. No file's name or
 	// attributes contain it, and it sorts after all other keys, so that the same file always gets the same header.
 	placeholder string
@@ -42,16 +43,14 @@ type divertible struct{ io.Writer }
 
 func newArchiveWriter(w io.Writer) *archiveWriter {
 	output := &divertible{w}
-	return &archiveWriter{Writer: tar.NewWriter(output), output: output, placeholder: ("z" + rand.Text())[:len(sparsePrefix)]}
+	return &archiveWriter{Writer: tar.NewWriter(output), output: output, omitted: newOmissions(),
+		placeholder: ("z" + rand.Text())[:len(sparsePrefix)]}
 }
 
 // writeFile adds a regular file that has data only in some ascending regions. write must pass the bytes of a region to Write.
 // Its regions are ascending, and may include small holes.
 func (a *archiveWriter) writeFile(h *tar.Header, data []region, write func(region) error) error {
 	regions := storedRegions(data, h.Size)
-	if len(data) >= regionsMax && lengthOf(regions)/inflationMax > lengthOf(data) {
-		return fmt.Errorf("its %d pieces of data lie too far apart for an archive: delete the file, or fill its holes", len(data))
-	}
 
 	var err error
 	if isDense := len(regions) == 1 && regions[0].length == h.Size; isDense {
@@ -73,6 +72,11 @@ func storedRegions(data []region, size int64) []region {
 		regions = coalesce(regions, size, least)
 	}
 	return regions
+}
+
+// isScattered reports whether a file's data would take too much space in an archive; see inflationMax.
+func isScattered(data []region, size int64) bool {
+	return len(data) >= regionsMax && lengthOf(storedRegions(data, size))/inflationMax > lengthOf(data)
 }
 
 func lengthOf(regions []region) (total int64) {

@@ -3,7 +3,6 @@ package snapshot
 import (
 	"archive/tar"
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -21,56 +20,14 @@ import (
 	"colloid.net/volumed/disk"
 )
 
-const paxXattr = "SCHILY.xattr."
-
-// Omissions is the error of an export whose archive is valid, but lacks device nodes or file capabilities.
-type Omissions struct {
-	count int
-	first string
-}
-
-func (o *Omissions) Error() string {
-	return fmt.Sprintf("%d device nodes or file capabilities, including %.200q", o.count, o.first)
-}
-
-// note counts an entry if the archive cannot hold all of it.
-func (o *Omissions) note(e *volumepb.Entry) {
-	hasCapabilities := slices.ContainsFunc(e.Xattrs, func(x *volumepb.Xattr) bool { return string(x.Name) == xattrCapability })
-	if isDevice(e.Mode) || hasCapabilities {
-		o.count++
-		o.first = cmp.Or(o.first, string(e.Path))
-	}
-}
-
-// finish ends an archive, and returns o if anything is missing from it.
-func (o *Omissions) finish(archive *tar.Writer) error {
-	if err := archive.Close(); err != nil {
-		return fmt.Errorf("finish the archive: %w", err)
-	}
-	if o.count == 0 {
-		return nil
-	}
-	return o
-}
-
 // Export writes a snapshot as a tar archive with one top-level directory for each volume. With paths, the archive has
 // only those files and directories. It may return *Omissions.
 func (s *Snapshot) Export(store *cas.Store, w io.Writer, paths ...[]byte) error {
 	archive := newArchiveWriter(w)
 	r := &extentReader{store: store}
-	omitted := &Omissions{}
 
-	err := s.WalkPaths(store, paths, func(e *volumepb.Entry) (err error) {
-		omitted.note(e)
-		switch h := tarHeader(e); {
-		case isDevice(e.Mode):
-		case h.Typeflag == tar.TypeReg:
-			err = archive.exportFile(h, r, e.Extents)
-		default:
-			err = archive.WriteHeader(h)
-		}
-
-		if err != nil {
+	err := s.WalkPaths(store, paths, func(e *volumepb.Entry) error {
+		if err := archive.addStored(e, r); err != nil {
 			return fmt.Errorf("%q: %w", e.Path, err)
 		}
 		return nil
@@ -79,15 +36,17 @@ func (s *Snapshot) Export(store *cas.Store, w io.Writer, paths ...[]byte) error 
 		return err
 	}
 
-	return omitted.finish(archive.Writer)
+	return archive.finish()
 }
 
-func (a *archiveWriter) exportFile(h *tar.Header, r *extentReader, extents Extents) error {
+// addStored adds an entry of a manifest, and reads its content with r.
+func (a *archiveWriter) addStored(e *volumepb.Entry, r *extentReader) error {
+	extents := Extents(e.Extents)
 	r.extents, r.data, r.zeros = extents, nil, 0
-	h.Size, _ = extents.size()
+	size, _ := extents.size()
 
 	var position int64
-	return a.writeFile(h, extents.regions(), func(part region) error {
+	return a.add(e, extents.regions(), size, func(part region) error {
 		if err := r.skip(part.offset - position); err != nil {
 			return err
 		}
@@ -98,15 +57,40 @@ func (a *archiveWriter) exportFile(h *tar.Header, r *extentReader, extents Exten
 	})
 }
 
-// tarHeader describes an entry, except for the size of a regular file.
+// add writes as much of an entry as an archive can hold. The other arguments matter only for a regular file; see writeFile.
+func (a *archiveWriter) add(e *volumepb.Entry, data []region, size int64, write func(region) error) error {
+	if a.omitted.skips(e, data, size) {
+		return nil
+	}
+	if isClamped(e.Mtime) {
+		a.omitted.note(omittedTimes, e)
+	}
+
+	h := tarHeader(e)
+	h.PAXRecords = a.omitted.xattrRecords(e)
+	if h.Typeflag != tar.TypeReg {
+		return a.WriteHeader(h)
+	}
+
+	h.Size = size
+	return a.writeFile(h, data, write)
+}
+
+// finish ends the archive, and returns *Omissions if anything is missing from it.
+func (a *archiveWriter) finish() error {
+	if err := a.Close(); err != nil {
+		return fmt.Errorf("finish the archive: %w", err)
+	}
+	if len(a.omitted.counts) > 0 {
+		return a.omitted
+	}
+	return nil
+}
+
+// tarHeader describes an entry, except for its size and its extended attributes.
 func tarHeader(e *volumepb.Entry) *tar.Header {
 	h := &tar.Header{Name: string(e.Path), Linkname: string(e.Link), Mode: int64(e.Mode & 0o7777), Uid: int(e.Uid),
-		Gid: int(e.Gid), ModTime: time.Unix(0, e.Mtime), Format: tar.FormatPAX, PAXRecords: map[string]string{}}
-	for _, x := range e.Xattrs {
-		if allowedXattr(string(x.Name)) {
-			h.PAXRecords[paxXattr+string(x.Name)] = string(x.Value)
-		}
-	}
+		Gid: int(e.Gid), ModTime: time.Unix(0, e.Mtime), Format: tar.FormatPAX}
 
 	switch {
 	case kind(e) == unix.S_IFDIR:
@@ -233,14 +217,14 @@ func grantsPrivileges(e *volumepb.Entry) bool {
 
 func hasOnlyTextACL(h *tar.Header) bool {
 	// An access ACL without a mask only repeats the mode.
-	access := strings.Contains(h.PAXRecords["SCHILY.acl.access"], "mask:") && h.PAXRecords[paxXattr+"system.posix_acl_access"] == ""
-	inherited := h.PAXRecords["SCHILY.acl.default"] != "" && h.PAXRecords[paxXattr+"system.posix_acl_default"] == ""
+	access := strings.Contains(h.PAXRecords["SCHILY.acl.access"], "mask:") && h.PAXRecords[volumepb.XattrKey(fence.AccessACL)] == ""
+	inherited := h.PAXRecords["SCHILY.acl.default"] != "" && h.PAXRecords[volumepb.XattrKey(fence.DefaultACL)] == ""
 	return access || inherited
 }
 
 func entryOf(h *tar.Header) *volumepb.Entry {
 	e := &volumepb.Entry{Path: []byte(path.Clean(h.Name)), Mode: tarTypes[h.Typeflag] | uint32(h.Mode&0o7777),
-		Uid: uint32(h.Uid), Gid: uint32(h.Gid), Mtime: h.ModTime.UnixNano()}
+		Uid: uint32(h.Uid), Gid: uint32(h.Gid), Mtime: entryTime(h.ModTime)}
 	switch h.Typeflag {
 	case tar.TypeLink:
 		e.Link = []byte(path.Clean(h.Linkname))
@@ -249,7 +233,7 @@ func entryOf(h *tar.Header) *volumepb.Entry {
 	}
 
 	for key, value := range h.PAXRecords {
-		if name, ok := strings.CutPrefix(key, paxXattr); ok {
+		if name, ok := volumepb.XattrName(key); ok {
 			e.Xattrs = append(e.Xattrs, &volumepb.Xattr{Name: []byte(name), Value: []byte(value)})
 		}
 	}

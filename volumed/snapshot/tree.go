@@ -60,7 +60,7 @@ func ListTree(ctx context.Context, root string, paths [][]byte, depth int, send 
 			return filepath.SkipDir
 		}
 
-		file := &volumepb.File{Path: []byte(path), Mode: stat.Mode, Mtime: stat.Mtim.Nano(), Link: []byte(links[stat.Ino])}
+		file := &volumepb.File{Path: []byte(path), Mode: stat.Mode, Mtime: entryTime(time.Unix(stat.Mtim.Unix())), Link: []byte(links[stat.Ino])}
 		switch fileType := stat.Mode & unix.S_IFMT; {
 		case fileType == unix.S_IFLNK:
 			target := make([]byte, unix.PathMax)

@@ -6,6 +6,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -26,23 +28,18 @@ func ExportTree(ctx context.Context, root string, w io.Writer, confirm func() er
 		return err
 	}
 
-	return t.omitted.finish(t.archive.Writer)
+	return t.archive.finish()
 }
 
 type treeExport struct {
 	archive *archiveWriter
 	links   map[uint64]string // the first path of each inode with several
 	buffer  []byte
-	omitted Omissions
 }
 
 func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *unix.Stat_t) error {
 	e := &volumepb.Entry{Path: []byte(path), Mode: stat.Mode, Uid: fence.InnerID(stat.Uid), Gid: fence.InnerID(stat.Gid),
-		Mtime: stat.Mtim.Nano(), Link: []byte(t.links[stat.Ino])}
-	if isDevice(e.Mode) {
-		t.omitted.note(e)
-		return nil
-	}
+		Mtime: entryTime(time.Unix(stat.Mtim.Unix())), Link: []byte(t.links[stat.Ino])}
 
 	if kind(e) == unix.S_IFLNK {
 		size, err := unix.Readlinkat(fd(parent), filepath.Base(path), t.buffer)
@@ -52,8 +49,8 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		e.Link = t.buffer[:size]
 	}
 
-	if len(e.Link) > 0 || kind(e) == unix.S_IFIFO {
-		return t.archive.WriteHeader(tarHeader(e))
+	if len(e.Link) > 0 || kind(e) == unix.S_IFIFO || isDevice(e.Mode) {
+		return t.archive.add(e, nil, 0, nil)
 	}
 
 	file, err := openAt(parent, filepath.Base(path), unix.O_RDONLY)
@@ -67,10 +64,8 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		return err
 	}
 
-	t.omitted.note(e)
-	header := tarHeader(e)
 	if kind(e) == unix.S_IFDIR {
-		return t.archive.WriteHeader(header)
+		return t.addDirectory(e)
 	}
 	if stat.Nlink > 1 {
 		t.links[stat.Ino] = path
@@ -85,12 +80,20 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		return err
 	}
 
-	header.Size = stat.Size
-	return t.archive.writeFile(header, regions, func(part region) error {
+	return t.archive.add(e, regions, stat.Size, func(part region) error {
 		_, err := io.CopyN(t.archive, io.NewSectionReader(file, part.offset, part.length), part.length)
 		if err != nil {
 			return fmt.Errorf("copy the file to the archive: %w", err)
 		}
 		return nil
 	})
+}
+
+// addDirectory omits a directory at the last level that a path may have, and with it all its contents.
+func (t *treeExport) addDirectory(e *volumepb.Entry) error {
+	if levels := strings.Count(string(e.Path), "/") + 1; levels >= depthMax {
+		t.archive.omitted.note(omittedDeep, e)
+		return filepath.SkipDir
+	}
+	return t.archive.add(e, nil, 0, nil)
 }

@@ -74,4 +74,7 @@ func TestDeepDirectoriesAreStoredOrNoticedInAdvance(t *testing.T) {
 	if CheckLimits(t.Context(), root.Name()) == nil {
 		t.Error("a tree that is too deep passes the check")
 	}
+	if got := omissionsOf(t, ExportTree(t.Context(), root.Name(), &archive, t.Context().Err)); !strings.Contains(got, "nested too deeply") {
+		t.Errorf("the export of that tree reports %q", got)
+	}
 }
