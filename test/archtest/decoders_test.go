@@ -154,7 +154,7 @@ func isTarget(f *function) bool {
 
 // notShipped are packages whose input comes from tests and developers.
 var notShipped = []string{"test/bench", "test/e2e", "examples", "test/archtest", "test/invariants", "test/testreport", "test/gate",
-	"test/mutants", "test/chaos", "test/cluster", "test/demo", "test/differential", "test/dockerd", "test/vm", "internal/testenv",
+	"test/mutants", "test/chaos", "test/clitest", "test/cluster", "test/demo", "test/differential", "test/dockerd", "test/vm", "internal/testenv",
 	"runnerd/image/imagetest", "runnerd/runnerdtest", "runnerd/sandbox/escape", "cmd/colloid-sim", "cmd/colloid-lab"}
 
 // decodersOf lists the decoders that are shipped, by package and name.

@@ -140,7 +140,7 @@ func (c *commandCheck) source(t *testing.T, text string) {
 	ast.Inspect(file, func(node ast.Node) bool {
 		switch e := node.(type) {
 		case *ast.CallExpr:
-			if types.ExprString(e.Fun) == "cmdline.Format" {
+			if name := types.ExprString(e.Fun); name == "cmdline.Format" || name == "Format" { // or inside that package
 				c.format(e.Args[0])
 				isCovered[e.Args[0]] = true
 			}

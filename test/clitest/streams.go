@@ -25,7 +25,8 @@ func (c *Cluster) serveStream(host string, connection net.Conn, payload []byte) 
 	request := new(volumepb.Request)
 	for frame := []byte(nil); open.Kind == api.StreamVolume && len(frame) <= 4; {
 		var err error
-		if _, frame, err = api.ReadFrame(connection, api.RequestMax, nil); err != nil {
+		_, frame, err = api.ReadFrame(connection, api.RequestMax, nil)
+		if err != nil {
 			return
 		}
 		_ = volumepb.NewConn(bytes.NewBuffer(frame[4:])).Receive(request)
