@@ -35,8 +35,7 @@ func (d *definition) useServing(client *api.Client, status *api.Status) error {
 	original, _ := workload.Encode(good) // it has just been decoded
 	good.Replicas = d.spec.Replicas
 	good.EveryCell = d.spec.EveryCell
-	good.StoppedReplicas = d.spec.StoppedReplicas
-	good.StoppedEveryCell = d.spec.StoppedEveryCell
+	good.Stop = d.spec.Stop
 	return d.replaceSpec(client, good, original)
 }
 

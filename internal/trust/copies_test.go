@@ -12,8 +12,8 @@ func TestDeployKeyCopiesAndDeletesOnlyWithTheRight(t *testing.T) {
 	copier.Copies = []string{"shop"}
 
 	holding := func(from string) *Statement {
-		value, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Image: "a", Replicas: 1, RestoreID: 1,
-			Restore: workload.Restore{Phase: workload.RestoreReplacing, From: from}})
+		value, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Image: "a", Replicas: 1,
+			State: workload.State{RestoreID: 1, Restore: workload.Restore{Phase: workload.RestoreReplacing, From: from}}})
 		if err != nil {
 			t.Fatal(err)
 		}

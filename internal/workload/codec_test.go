@@ -291,10 +291,10 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
-		"StoppedReplicas": true, "StoppedEveryCell": true, "LastCells": true}
+		"StoppedReplicas": true, "StoppedEveryCell": true, "LastCells": true, "Stop": true}
 
-	for i := range reflect.TypeFor[Spec]().NumField() {
-		name := reflect.TypeFor[Spec]().Field(i).Name
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[Spec]()) {
+		name := field.Name
 		s := full()
 		s.NoFailover, s.Deterministic, s.Capabilities = true, true, 1
 		s.ProxyProtocol = true
@@ -313,7 +313,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		}
 
 		all := s.InstanceDigest()
-		reflect.ValueOf(s).Elem().Field(i).SetZero()
+		reflect.ValueOf(s).Elem().FieldByIndex(field.Index).SetZero()
 		if changed := s.InstanceDigest() != all; changed == placementOnly[name] {
 			t.Errorf("%s counts for the instance digest: %v", name, changed)
 		}
@@ -394,16 +394,7 @@ func FuzzDecode(f *testing.F) {
 			t.Fatal(err)
 		}
 
-		// Commands and meshd set these fields, so a file has no keys for them.
-		s.Run = 0
-		s.Generation = 0
-		s.Incarnation = 0
-		s.LastCells = nil
-		s.Client = ""
-		s.StoppedReplicas = 0
-		s.StoppedEveryCell = false
-		s.RestoreID = 0
-		s.Restore = Restore{}
+		s.State = State{} // a file has no keys for it
 
 		blocks, err := Parse("f", []byte(Format(key, s)))
 		if err != nil || !reflect.DeepEqual(blocks[0].Spec, s) {

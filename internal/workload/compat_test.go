@@ -87,16 +87,16 @@ func recordSpecs(t *testing.T, path string) {
 		add(blocks[0].Key(), blocks[0].Spec)
 	}
 
-	add("job.once", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever, Run: 3,
-		Client: ClientDigest("token")}).Text = ""
-	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedReplicas: 2, Generation: 4}).Text = ""
-	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedEveryCell: true}).Text = ""
-	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Incarnation: 2, LastCells: []uint64{3},
+	add("job.once", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever,
+		State: State{Run: 3, Client: ClientDigest("token")}}).Text = ""
+	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedReplicas: 2}, Generation: 4}}).Text = ""
+	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedEveryCell: true}}}).Text = ""
+	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, State: State{Incarnation: 2, Stop: Stop{LastCells: []uint64{3}}},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("stateful.synchronous", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}}).Text = ""
-	add("spread.restored", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, RestoreID: 6,
-		Restore: Restore{Phase: RestoreDone, Run: 7, Plan: [32]byte{8}, From: "shop", Snapshot: [32]byte{9}, Slot: 1}}).Text = ""
+	add("spread.restored", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, State: State{RestoreID: 6,
+		Restore: Restore{Phase: RestoreDone, Run: 7, Plan: [32]byte{8}, From: "shop", Snapshot: [32]byte{9}, Slot: 1}}}).Text = ""
 
 	random := rapid.Custom(func(t *rapid.T) Block {
 		key, spec := drawSpec(t)

@@ -17,9 +17,7 @@ func (s *Spec) Digest() uint64 {
 func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
 	instance.Replicas = 0
-	instance.StoppedReplicas = 0
-	instance.StoppedEveryCell = false
-	instance.LastCells = nil
+	instance.Stop = Stop{}
 	instance.clearReplication()
 	instance.Priority = 0
 	if len(s.HostMounts) == 0 { // otherwise the project decides what the instance may mount

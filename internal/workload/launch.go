@@ -17,9 +17,7 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 	// Apply adds these later. A file must be split like the text of the spec that it has become.
 	written := *s
 	written.ImageVolumes = nil
-	written.LastCells = nil
-	written.RestoreID = 0
-	written.Restore = Restore{}
+	written.State = State{}
 	if pinnedSize(&written) <= splitSize {
 		return head, nil
 	}

@@ -10,26 +10,18 @@ func RolledBack(old, current *Spec) *Spec {
 		spec = spec.withKind(current.IsSync())
 	}
 
-	spec.Generation = current.Generation
-	spec.RestoreID = current.RestoreID
-	spec.Incarnation = current.Incarnation
-	spec.LastCells = current.LastCells
+	spec.State = current.State
 	spec.Replicas = current.Replicas
 	spec.EveryCell = current.EveryCell
-	spec.StoppedReplicas = current.StoppedReplicas
-	spec.StoppedEveryCell = current.StoppedEveryCell
 	return spec
 }
 
-// SameRevision reports whether two specs differ only by what scaling, stopping, restarting, restoring or the order
-// of an update leave behind. A nil spec matches none.
-func SameRevision(a, b *Spec) bool {
-	if a == nil || b == nil {
-		return false
-	}
-
-	digest := func(spec *Spec) uint64 {
-		bare := RolledBack(spec, b)
+// SameDefinition reports whether two specs differ at most in their state, their number of replicas, and what the order of an
+// update has left in their dependencies.
+func SameDefinition(a, b *Spec) bool {
+	digest := func(bare Spec) uint64 {
+		bare.State = State{}
+		bare.SetReplicas(0, false)
 		bare.DependsOn = slices.Clone(bare.DependsOn)
 		for i := range bare.DependsOn {
 			bare.DependsOn[i].Outdated = 0
@@ -37,18 +29,11 @@ func SameRevision(a, b *Spec) bool {
 		return bare.Digest()
 	}
 
-	return digest(a) == digest(b)
+	return digest(*a) == digest(*b)
 }
 
-// Stopped returns a spec as `colloid stop` leaves it.
-func Stopped(running *Spec) *Spec {
-	spec := new(*running)
-	if spec.Replicas > 0 {
-		spec.StoppedReplicas = spec.Replicas
-		spec.StoppedEveryCell = spec.EveryCell
-		spec.Replicas = 0
-		spec.EveryCell = false
-	}
-
-	return spec
+// SameRevision reports whether a rollback from one spec to the other would change nothing. A nil spec matches none, and a spec
+// that a restore holds matches only the same hold.
+func SameRevision(a, b *Spec) bool {
+	return a != nil && b != nil && a.Restore == b.Restore && SameDefinition(RolledBack(a, b), b)
 }

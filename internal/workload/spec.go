@@ -157,7 +157,8 @@ type Constraint struct {
 // WasmMemoryDefault is the memory limit of a module that sets none, in MiB.
 const WasmMemoryDefault = 256
 
-// Spec describes one workload. A zero field selects the default. Validate checks the limits.
+// Spec describes one workload: the definition that its configuration text gives, and its [State].
+// A zero field selects the default. Validate checks the limits.
 type Spec struct {
 	Runtime       Runtime
 	Stateful      bool
@@ -211,19 +212,10 @@ type Spec struct {
 	TimeZone   string // IANA name of the zone of Schedule; empty means UTC
 	// TimeoutSeconds limits each attempt of a job, or is 0. An attempt that exceeds it exits with ExitTimedOut.
 	TimeoutSeconds uint32
-	Run            uint32 // set by meshd in place of Schedule: the run of this instance, in minutes since 1970
-	EveryCell      bool   // one instance on every eligible cell; Replicas is then 1
+	EveryCell      bool // one instance on every eligible cell; Replicas is then 1
 	DependsOn      []Dependency
 	Avoid          []string // names of workloads with which this one must not share a cell
 	Project        string   // groups workloads in the CLI; the name of a Compose project
-	Generation     uint8    // incremented by `colloid restart` to replace the instances; not part of the configuration text
-	// StoppedReplicas and StoppedEveryCell hold the values of Replicas and EveryCell from before `colloid stop`, for
-	// `colloid start`. They are not part of the configuration text.
-	StoppedReplicas  uint16
-	StoppedEveryCell bool
-	// Client is set by `colloid run`: the ClientDigest of a token. The job starts when a client presents that token,
-	// and then has the client's standard streams instead of a log. It is not part of the configuration text.
-	Client string
 
 	// DockerCompatible selects Docker's behaviour where Colloid's own differs: the container keeps its files (see
 	// KeepsFiles), has Docker's names and resolver address, is not restarted for being unhealthy, and reserves only what
@@ -232,14 +224,6 @@ type Spec struct {
 	Reserve          Reservation
 	// ImageVolumes lists the paths that the image declares with VOLUME. `colloid apply` sets it with ImageDigest.
 	ImageVolumes []string
-	// Incarnation tells a workload from a deleted one with the same name. It is not part of the configuration text.
-	Incarnation uint16
-	// LastCells holds the ID of the cell on which each replica ran before it was last stopped, or 0. That cell has its
-	// files, so it starts there if it can. It is not part of the configuration text.
-	LastCells []uint64
 
-	// RestoreID identifies the last restore of the project, or is 0. A later one has a higher ID, and ends all revisions with
-	// a lower one for good. Neither it nor Restore is part of the configuration text.
-	RestoreID uint64
-	Restore   Restore
+	State
 }

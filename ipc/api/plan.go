@@ -9,7 +9,7 @@ type Plan struct {
 // PlanStep describes the effect of applying a file on one workload.
 type PlanStep struct {
 	Key     string   `json:"key"`
-	Result  string   `json:"result"`            // created, updated, unchanged, retried or conflict
+	Result  string   `json:"result"`            // created, updated, unchanged, retried, deleted or conflict
 	Current string   `json:"current,omitempty"` // Entries.Digest of the value that would be replaced
 	Changes []string `json:"changes,omitempty"` // as `colloid diff` prints them
 }

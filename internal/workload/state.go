@@ -1,0 +1,64 @@
+package workload
+
+// State is the part of a [Spec] that programs keep. The configuration text has no keys for it, and it outlasts a change of the
+// definition: see [Spec.Inherit].
+type State struct {
+	// Generation is incremented to replace the instances, as by `colloid restart`.
+	Generation uint8
+	// Incarnation tells a workload from a deleted one with the same name.
+	Incarnation uint16
+	Stop
+
+	// RestoreID identifies the last restore of the project, or is 0. A later one has a higher ID, and ends all revisions with
+	// a lower one for good.
+	RestoreID uint64
+	Restore   Restore
+
+	// Client is set by `colloid run`: the ClientDigest of a token. The job starts when a client presents that token,
+	// and then has the client's standard streams instead of a log.
+	Client string
+	// Run is set by meshd in place of Schedule: the run of this instance, in minutes since 1970.
+	Run uint32
+}
+
+// Stop is what `colloid stop` records for `colloid start`. It does not concern the instances.
+type Stop struct {
+	// StoppedReplicas and StoppedEveryCell hold the earlier values of Replicas and EveryCell.
+	StoppedReplicas  uint16
+	StoppedEveryCell bool
+	// LastCells holds the ID of the cell on which each replica ran before it was last stopped, or 0. That cell has its
+	// files, so it starts there if it can.
+	LastCells []uint64
+}
+
+// Inherit gives a new definition the state of the spec that it replaces. A definition without replicas leaves a stopped workload
+// stopped. Any other says itself how many replicas run, or would run after a start.
+func (s *Spec) Inherit(old *Spec) {
+	own := s.Stop
+	s.State = old.State
+
+	if s.Replicas > 0 || own.StoppedReplicas > 0 {
+		own.LastCells = old.LastCells
+		s.Stop = own
+	}
+}
+
+// SetReplicas sets the number of replicas, and forgets the number from before a stop.
+func (s *Spec) SetReplicas(replicas uint16, everyCell bool) {
+	s.Replicas = replicas
+	s.EveryCell = everyCell
+	s.Stop = Stop{LastCells: s.LastCells}
+}
+
+// Stopped returns a spec as `colloid stop` leaves it.
+func Stopped(running *Spec) *Spec {
+	spec := new(*running)
+	if spec.Replicas > 0 {
+		spec.StoppedReplicas = spec.Replicas
+		spec.StoppedEveryCell = spec.EveryCell
+		spec.Replicas = 0
+		spec.EveryCell = false
+	}
+
+	return spec
+}
