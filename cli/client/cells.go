@@ -4,7 +4,6 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -128,21 +127,4 @@ func (s *Session) Forget(cell string) error {
 	}
 
 	return s.Explain(what, s.Deliver(what, func(host *Session) error { return host.Call(api.CodeForget, request, nil) }))
-}
-
-// SyncShortage explains why fewer than three cells accept synchronous volumes, and gives the remedy.
-func SyncShortage(status *api.Status) string {
-	hosts := 0
-	for _, cell := range status.Cells {
-		if !cell.Revoked && cell.State != api.MemberLeaving && cell.State != api.MemberGone {
-			hosts++
-		}
-	}
-
-	if hosts < 3 {
-		return fmt.Sprintf("synchronous volumes need three hosts, and the cluster has %d\n"+
-			"  Add hosts with `colloid cells add HOST`. The third host may be small and far away.", hosts)
-	}
-	return "fewer than three hosts accept synchronous volumes\n" +
-		"  Run `colloid cluster policy add mountd 'sync_volumes true' --replace`, and check each host with `colloid doctor`."
 }

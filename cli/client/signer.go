@@ -169,8 +169,15 @@ func (s *Session) LastGood(key string) (trust.Digest, error) {
 
 // rollback chooses the rollback revision of a new spec: the current spec or, if that is unproven, its own rollback.
 func (g *Signer) rollback(key string) (digest trust.Digest, err error) {
-	good, err := g.Session.LastGood(key)
-	for _, head := range g.Heads[key] {
+	heads := g.Heads[key]
+	hasChoice := len(heads) > 1 || (len(heads) == 1 && !heads[0].Rollback.IsZero())
+
+	var good trust.Digest
+	if hasChoice {
+		good, err = g.Session.LastGood(key)
+	}
+
+	for _, head := range heads {
 		if len(head.Value) == 0 {
 			continue
 		}

@@ -2,16 +2,12 @@ package client
 
 import (
 	"bytes"
-	"cmp"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"colloid.net/cli/exit"
 	"colloid.net/internal/dotdigest"
-	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -150,46 +146,11 @@ func (s *Session) Reveal(st *Stored) error {
 
 // Workloads returns all workloads that are not deleted, sorted by key.
 func (s *Session) Workloads() ([]*Stored, error) {
-	isChecked, err := s.checksCell()
+	r, err := s.ReadAll()
 	if err != nil {
 		return nil, err
 	}
-	if isChecked {
-		return s.verifiedWorkloads()
-	}
-
-	keys, err := s.WorkloadKeys()
-	if err != nil {
-		return nil, err
-	}
-
-	var all []*Stored
-	for _, key := range slices.Sorted(slices.Values(keys)) {
-		st, err := s.get(key)
-		if err != nil {
-			return nil, err
-		}
-		if len(LiveValues(st)) > 0 {
-			all = append(all, st)
-		}
-	}
-	return all, nil
-}
-
-func (s *Session) verifiedWorkloads() (all []*Stored, err error) {
-	v, err := s.Verify("")
-	if err != nil {
-		return nil, err
-	}
-
-	for _, key := range slices.AppendSeq(v.Unsigned(), maps.Keys(v.Heads)) {
-		if st := v.stored(key); isWorkload(key) && len(LiveValues(st)) > 0 {
-			all = append(all, st)
-		}
-	}
-
-	slices.SortFunc(all, func(a, b *Stored) int { return cmp.Compare(a.Key, b.Key) })
-	return all, nil
+	return slices.DeleteFunc(r.All(), func(st *Stored) bool { return len(LiveValues(st)) == 0 }), nil
 }
 
 // WorkloadKeys returns the keys of all workloads that are not deleted.
@@ -200,7 +161,7 @@ func (s *Session) WorkloadKeys() (keys []string, err error) {
 	}
 
 	if isChecked {
-		all, err := s.verifiedWorkloads()
+		all, err := s.Workloads()
 		for _, st := range all {
 			keys = append(keys, st.Key)
 		}
@@ -215,31 +176,4 @@ func (s *Session) WorkloadKeys() (keys []string, err error) {
 		keys = append(keys, ofKind...)
 	}
 	return keys, nil
-}
-
-// CheckWasSigned keeps a command from signing an earlier spec that a member has planted. proof is the encoded statement
-// that signed it, if the caller has one.
-func (s *Session) CheckWasSigned(key string, spec, proof []byte) error {
-	v, err := s.Verify(key)
-	if errors.Is(err, ErrNoTrust) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-
-	signed, err := trust.Decode(proof)
-	if err == nil && signed.Subject == key && bytes.Equal(signed.Value, spec) {
-		signed.Epoch = v.Epoch // a new roster does not withdraw the earlier signatures of those who remain in it
-		if v.Authorize(signed) == nil {
-			return nil
-		}
-	}
-
-	if slices.Contains(v.History[key], sha256.Sum256(spec)) || v.Permits(key, spec) == nil {
-		return nil
-	}
-
-	return exit.Errorf(exit.Failed, "%s: the hosts know no valid signature of that version; its signer may have been removed\n"+
-		"  Apply that version from its file.", NameOf(key))
 }

@@ -21,6 +21,7 @@ import (
 type transaction struct {
 	*Signer
 	changes []protocol.Change
+	reports []func() // see AfterCommit
 }
 
 // ErrNoControl means that the cluster has no control plane.
@@ -42,13 +43,7 @@ func (s *Session) ControlClient() (*protocol.Client, error) {
 	return protocol.ViaCell(s.Dialer, v.Members()), nil
 }
 
-// Change is like with for commands that write workloads.
-func (a *App) Change(f func(*Session) error) error {
-	return a.With(func(s *Session) error { return s.Atomically(func() error { return f(s) }) })
-}
-
-// Atomically calls f. With a control plane, f reads the newest committed state, its writes commit together, and its
-// output appears only after the commit.
+// Atomically calls f. With a control plane, f reads the newest committed state, and its writes commit together.
 func (s *Session) Atomically(f func() error) error {
 	if _, err := s.ControlClient(); err != nil || s.transaction != nil {
 		return f() // its own requests report a problem with the cell
@@ -70,21 +65,30 @@ func (s *Session) transact(f func() error) error {
 		return exit.Errorf(exit.Failed, "nothing was written: %w\n  Check the members with `colloid cluster control status`.", err)
 	}
 
-	committed := slices.Clone(s.App.Result.Objects)
-	t, output, buffer := &transaction{Signer: g}, s.App.Output, new(bytes.Buffer)
-	s.transaction, s.App.Output = t, buffer
+	t := &transaction{Signer: g}
+	s.transaction = t
 	err = f()
-	s.transaction, s.App.Output = nil, output
+	s.transaction = nil
 	if err == nil && len(t.changes) > 0 {
 		err = t.commit()
 	}
 	if err != nil {
-		s.App.Result.Objects = committed // none of the writes of f has happened
 		return err
 	}
 
-	_, _ = buffer.WriteTo(output) // the writer records its error
+	for _, report := range t.reports {
+		report()
+	}
 	return nil
+}
+
+// AfterCommit calls report once the writes so far have been made: at once, or when the current transaction has committed.
+func (s *Session) AfterCommit(report func()) {
+	if s.transaction == nil {
+		report()
+		return
+	}
+	s.transaction.reports = append(s.transaction.reports, report)
 }
 
 // CatchUp brings the local cell and the signer's view up to the committed state.
@@ -157,10 +161,6 @@ func (t *transaction) add(c Change) (err error) {
 	}
 
 	if len(c.Value) > 0 {
-		if err := t.Session.checkSpec(change.Key, c.Value); err != nil {
-			return err
-		}
-
 		change.Rollback, err = t.rollback(change.Key)
 		if err != nil {
 			return err

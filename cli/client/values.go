@@ -113,3 +113,13 @@ func FullSpec(v api.EntryValue) (*workload.Spec, error) {
 	}
 	return workload.Join(head, v.Launch)
 }
+
+// SpecsIn returns the readable values of a workload.
+func SpecsIn(stored *Stored) (specs []*workload.Spec) {
+	for _, v := range LiveValues(stored) {
+		if spec, err := workload.Decode(v.Value); err == nil {
+			specs = append(specs, spec)
+		}
+	}
+	return specs
+}

@@ -3,6 +3,8 @@ package client
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"colloid.net/ipc/api"
 )
@@ -46,9 +48,28 @@ func (c Change) isOutdated(v *Verified) bool {
 	return !c.Force && len(v.Heads[c.Basis.Key]) > 0 && v.stored(c.Basis.Key).Digest != c.Basis.Digest
 }
 
+// A WorkloadWriter changes workloads, each at most once. Only package deploy uses it.
+type WorkloadWriter struct {
+	registers *Registers
+	signer    *Signer // nil in a transaction, and if the cluster requires no signatures
+}
+
+// NewWorkloadWriter prepares to change the workloads of some registers. Call it inside [Session.Atomically], just before the writes:
+// it reads the signatures again, because the operator may have taken long over a question.
+func NewWorkloadWriter(r *Registers) (_ *WorkloadWriter, err error) {
+	w := &WorkloadWriter{registers: r}
+	if r.verified == nil || r.session.transaction != nil {
+		return w, nil
+	}
+
+	w.signer, err = NewSigner(r.session, commonPrefix(slices.Collect(maps.Keys(r.stored))))
+	return w, err
+}
+
 // Write makes a change, and signs it if the cluster requires that. If the workload has changed since it was read, Write
-// returns a [*ChangedError]. With a control plane, the change joins the current transaction or forms one.
-func (s *Session) Write(c Change) error {
+// returns a [*ChangedError]. With a control plane, the change joins the current transaction.
+func (w *WorkloadWriter) Write(c Change) error {
+	s := w.registers.session
 	if !c.Basis.isChecked {
 		return fmt.Errorf("write %s: its basis was not read through a session", c.Basis.Key)
 	}
@@ -57,33 +78,27 @@ func (s *Session) Write(c Change) error {
 			return err
 		}
 	}
-
-	isSigned, err := s.RequiresSignatures()
-	switch {
-	case err != nil:
-		return err
-	case !isSigned:
+	if w.registers.verified == nil {
 		return s.writeUnsigned(c)
-	case s.transaction != nil:
+	}
+
+	// A host could publish a statement that the others refuse, so they are asked before there is one.
+	if err := w.registers.checkSpec(c.Basis.Key, c.Value); err != nil {
+		return err
+	}
+	if s.transaction != nil {
 		return s.transaction.add(c)
 	}
+	return w.signer.write(c)
+}
 
-	g, err := NewSigner(s, c.Basis.Key)
-	if err != nil {
-		return err
-	}
-	if g.Controlled() {
-		return s.transact(func() error { return s.Write(c) })
-	}
-	if err := g.write(c); err != nil {
-		return err
-	}
-
-	if g.isSettled && !s.hasCompacted {
+// Close ends the writes.
+func (w *WorkloadWriter) Close() {
+	s := w.registers.session
+	if w.signer != nil && w.signer.isSettled && !s.hasCompacted {
 		s.hasCompacted = true
-		_ = s.compact() // the write has succeeded, and the next command tries again
+		_ = s.compact() // the writes do not depend on it, and the next command tries again
 	}
-	return nil
 }
 
 func (s *Session) writeUnsigned(c Change) error {
@@ -113,11 +128,6 @@ func (g *Signer) write(c Change) error {
 
 	statement := g.Draft(key, c.Value)
 	if len(c.Value) > 0 {
-		// A host could publish a statement that the others refuse, so they are asked before there is one.
-		if err := s.checkSpec(key, c.Value); err != nil {
-			return err
-		}
-
 		statement.Rollback, err = g.rollback(key)
 		if err != nil {
 			return err
@@ -161,39 +171,6 @@ func (s *Session) changedError(key string) error {
 		return err
 	}
 	return &ChangedError{now}
-}
-
-// Validate returns the reason why the cluster would refuse a spec, or this operator's signature of it. It writes nothing.
-func (s *Session) Validate(key string, value []byte) error {
-	if err := s.checkSpec(key, value); err != nil {
-		return err
-	}
-
-	isSigned, err := s.RequiresSignatures()
-	if err != nil || !isSigned {
-		return err
-	}
-
-	g, err := NewSigner(s, key)
-	if err != nil {
-		return err
-	}
-	if g.Controlled() {
-		return g.authorizeChange(key, value)
-	}
-	return g.Sign(g.Draft(key, value)) // the signature does not leave this process
-}
-
-// checkSpec has the cells make all checks of a write that do not concern its signature.
-func (s *Session) checkSpec(key string, value []byte) error {
-	request := api.WriteRequest{Expect: api.ExpectAny, Key: key, Value: value}
-	return s.Check(NameOf(key), func(host *Session) error {
-		_, err := host.Do(api.CodeValidate, request.Append(nil))
-		if NeedsSignature(err) {
-			return nil
-		}
-		return err
-	})
 }
 
 // NeedsSignature reports whether err is the daemon's refusal of an unsigned request that is otherwise valid.

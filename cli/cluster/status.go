@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/workloads"
@@ -91,7 +92,7 @@ func (v statusView) read(s *client.Session) (*api.Status, error) {
 
 	status.NeedsHuman = countAlarms(status, api.Critical) > 0
 	for _, w := range status.Workloads {
-		_, isBad := workloads.Tolerance[w.State]
+		_, isBad := deploy.Tolerance[w.State]
 		status.NeedsHuman = status.NeedsHuman || isBad
 	}
 

@@ -63,9 +63,10 @@ func (s *service) warn(key, format string, arguments ...any) {
 	s.project.warn("service "+s.Name, key, fmt.Sprintf(format, arguments...))
 }
 
-// note tells the operator how a key was translated.
-func (s *service) note(format string, arguments ...any) {
-	s.project.Notes = append(s.project.Notes, "service "+s.Name+": "+fmt.Sprintf(format, arguments...))
+// note tells the operator how a key was translated. path is as in Note.
+func (s *service) note(path, format string, arguments ...any) {
+	text := "service " + s.Name + ": " + fmt.Sprintf(format, arguments...)
+	s.project.Notes = append(s.project.Notes, Note{Workload: s.project.WorkloadName(s.Name), Path: path, Text: text})
 }
 
 // settings returns the content of an x-colloid extension.

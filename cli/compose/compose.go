@@ -62,7 +62,7 @@ type Project struct {
 	Name     string          // valid as a workload name
 	Used     map[string]bool // the variables that the project refers to
 	Warnings []string        // Convert adds more
-	Notes    []string        // set by Convert: how each bind mount is treated
+	Notes    []Note          // set by Convert: how each bind mount is treated
 
 	model     *types.Project
 	files     *filetree.Project // Options.Sources
@@ -295,6 +295,14 @@ func (p *Project) fail(subject, key, text string) {
 	if line := fmt.Sprintf("%s: %s: %s: %s", p.file, subject, key, text); !slices.Contains(p.problems, line) {
 		p.problems = append(p.problems, line)
 	}
+}
+
+// Note says how a part of a service was translated.
+type Note struct {
+	Workload string
+	// Path is where the service has the mounts that the note is about. It is "" for a note about its network.
+	Path string
+	Text string
 }
 
 // warning is one line of Project.Warnings.

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -201,7 +202,7 @@ func TestAnonymousVolumeIsAnnounced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := p.Convert(nil); !strings.Contains(strings.Join(p.Notes, "\n"), "`delete` keeps") {
+	if _, _, err := p.Convert(nil); !strings.Contains(fmt.Sprint(p.Notes), "`delete` keeps") {
 		t.Error(p.Notes, err)
 	}
 }

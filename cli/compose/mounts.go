@@ -67,9 +67,9 @@ func (s *service) mountsOf(config types.ServiceConfig) (mounts []ownedMount) {
 			s.fail("volumes_from", "%s is not a service with `volumes`; list the paths to share there", entry)
 		}
 
-		s.note("gets the mounts that %s has under `volumes`, but not those that only its image declares", name)
+		s.note("/", "gets the mounts that %s has under `volumes`, but not those that only its image declares", name)
 		if mode == "ro" {
-			s.note("the mounts from %s are read-only, although some versions of Docker Compose ignore :ro in volumes_from", name)
+			s.note("/", "the mounts from %s are read-only, although some versions of Docker Compose ignore :ro in volumes_from", name)
 		}
 
 		for _, m := range inherited {
@@ -174,7 +174,7 @@ func (s *service) tmpfs(key, path, options string) {
 	}
 
 	if !slices.ContainsFunc(words, func(word string) bool { return strings.HasPrefix(word, "mode=") }) {
-		s.note("the tmpfs %s has mode 1777, even if the image has another mode there", path)
+		s.note(path, "the tmpfs %s has mode 1777, even if the image has another mode there", path)
 	}
 	if !isExecutable {
 		words = append(words, "exec=false")
@@ -194,7 +194,7 @@ func (s *service) volume(m types.ServiceVolumeConfig, owner string) {
 
 	if m.Source == "" && owner == s.Name {
 		s.checkAnonymous(name, m.Target)
-		s.note("%s is the volume %s, which `run` shares and `delete` keeps, unlike Docker's anonymous volumes; "+
+		s.note(m.Target, "%s is the volume %s, which `run` shares and `delete` keeps, unlike Docker's anonymous volumes; "+
 			"`colloid volumes rm` deletes it", m.Target, name)
 	}
 
@@ -291,7 +291,7 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 	case isMissing:
 		return fmt.Errorf("%s does not exist on this machine; create it or, if it is data that starts empty, %s", source, replicate)
 	case m.ReadOnly:
-		s.note("%s is sent to %s as a copy, which each apply updates\n  Copies do not keep their modification times.", source, m.Target)
+		s.note(m.Target, "%s is sent to %s as a copy, which each apply updates\n  Copies do not keep their modification times.", source, m.Target)
 	default:
 		s.warn("volumes", "%s is sent as a copy, which each apply updates, and %s IS READ-ONLY; add :ro to confirm or, "+
 			"if the service writes to it, %s", source, m.Target, replicate)
@@ -413,11 +413,11 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 	switch {
 	case p.isOnHost(top):
 		origin = "import=" + source
-		s.note("%s is the volume %s\n  The path on the host is imported at most once, and nothing is written back.", source, name)
+		s.note(m.Target, "%s is the volume %s\n  The path on the host is imported at most once, and nothing is written back.", source, name)
 	case p.ruleOf(top).meaning == meansReplicate:
-		s.note("%s is the volume %s\n  The volume is filled from that path only once, and nothing is written back.", source, name)
+		s.note(m.Target, "%s is the volume %s\n  The volume is filled from that path only once, and nothing is written back.", source, name)
 	default:
-		s.note("%s is the volume %s at %s\n  The volume is filled from that directory only once, and nothing is written back.\n"+
+		s.note(m.Target, "%s is the volume %s at %s\n  The volume is filled from that directory only once, and nothing is written back.\n"+
 			"  If the directory is missing, the volume is filled from the image.", source, name, m.Target)
 	}
 

@@ -147,7 +147,7 @@ func (s *service) hostPath(m types.ServiceVolumeConfig) error {
 	source := filepath.ToSlash(m.Source)
 	switch rule := s.project.ruleOf(m.Source); {
 	case workload.IsPublicPath(source):
-		s.note("%s is mounted read-only from the host that runs the service, if that host has it", source)
+		s.note(m.Target, "%s is mounted read-only from the host that runs the service, if that host has it", source)
 		s.put("volumes", "mount", source, m.Target, "read_only=true")
 	case strings.HasPrefix(source, "/dev/"):
 		s.deviceMount(source, m)
@@ -168,7 +168,7 @@ func (s *service) hostPath(m types.ServiceVolumeConfig) error {
 func (s *service) deviceMount(source string, m types.ServiceVolumeConfig) {
 	switch {
 	case source == "/dev/null" && workload.ValidFilePath(m.Target):
-		s.note("%s is an empty, read-only file", m.Target)
+		s.note(m.Target, "%s is an empty, read-only file", m.Target)
 		s.put("volumes", "file", m.Target, "from", "literal", "")
 	case source == "/dev/shm" && m.Target == source:
 		s.warn("volumes", "the service gets a /dev/shm of its own, with 2 GiB unless it sets shm_size")
@@ -216,7 +216,7 @@ func (s *service) addLease() {
 		return
 	}
 
-	s.note("the empty volume %s ensures that a failover never leaves two instances running", name)
+	s.note("/", "the empty volume %s ensures that a failover never leaves two instances running", name)
 	s.volumes = append(s.volumes, name)
 	s.put("volumes", "volume", name, "/.colloid-lease", "read_only=true")
 }

@@ -72,7 +72,7 @@ func (s *service) networks() {
 	s.putIf(s.NetworkMode == "none", "network_mode", "network_mode", "none")
 	s.putIf(s.isInternal(), "networks", "network_mode", "internal")
 	if s.NetworkMode == "none" {
-		s.note("its own host name resolves to 127.0.1.1, while under Docker that name has no address without a network")
+		s.note("", "its own host name resolves to 127.0.1.1, while under Docker that name has no address without a network")
 	}
 	if s.isOutsideCluster() {
 		return

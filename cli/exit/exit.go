@@ -123,3 +123,8 @@ func Report(w io.Writer, err error) int {
 
 // Interrupted is the conventional shell exit status after SIGINT.
 const Interrupted = 130
+
+// Rejected returns the failure for invalid input that was found before any write.
+func Rejected(problems ...string) error {
+	return &Error{Code: Usage, Lines: append(problems, "nothing was written")}
+}

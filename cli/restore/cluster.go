@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
@@ -22,20 +22,20 @@ type sessionCluster struct {
 	session *client.Session
 	timeout time.Duration // of each wait
 
-	stored     map[string]*client.Stored // as last read
-	incomplete bool                      // some files were restored without all their attributes
+	registers  *client.Registers // as last read
+	incomplete bool              // some files were restored without all their attributes
 }
 
-func (c *sessionCluster) read(keys []string) (map[string][]*workload.Spec, error) {
+func (c *sessionCluster) read(keys []string) (_ map[string][]*workload.Spec, err error) {
+	c.registers, err = c.session.Read(keys...)
+	if err != nil {
+		return nil, err
+	}
+
 	values := map[string][]*workload.Spec{}
 	for _, key := range keys {
-		stored, err := c.session.Get(key)
-		if err != nil {
-			return nil, err
-		}
-
-		c.stored[key] = stored
-		specs := workloads.SpecsIn(stored)
+		stored := c.registers.Get(key)
+		specs := client.SpecsIn(stored)
 		if len(specs) == 0 {
 			continue
 		}
@@ -49,45 +49,20 @@ func (c *sessionCluster) read(keys []string) (map[string][]*workload.Spec, error
 }
 
 func (c *sessionCluster) write(changes []write) error {
-	// The cells check each write against the present state, so the deletions cannot share a transaction with their successors.
-	deletions := 0
-	for deletions < len(changes) && changes[deletions].spec == nil {
-		deletions++
-	}
-
-	for _, batch := range [][]write{changes[:deletions], changes[deletions:]} {
-		if len(batch) == 0 {
-			continue
-		}
-		if err := c.session.Atomically(func() error { return c.writeEach(batch) }); err != nil {
-			return err
-		}
-	}
-
-	return nil
-}
-
-func (c *sessionCluster) writeEach(changes []write) (err error) {
+	deletions, specs := map[string]*workload.Spec{}, map[string]*workload.Spec{}
 	for _, w := range changes {
-		change := client.Change{Basis: c.stored[w.key], IsOriginal: true}
-		if w.spec != nil {
-			change.Value, err = workload.Encode(w.spec)
+		if w.spec == nil {
+			deletions[w.key] = nil
 		} else {
-			change.Force = client.InConflict(change.Basis)
-		}
-		if err == nil {
-			err = c.session.Write(change)
-		}
-
-		if errors.As(err, new(*client.ChangedError)) {
-			return exit.Errorf(exit.Conflict, "%w", err)
-		}
-		if err != nil {
-			return c.session.Explain(w.key, err)
+			specs[w.key] = w.spec
 		}
 	}
 
-	return nil
+	// The cells check each write against the present state, so the deletions cannot share a transaction with their successors.
+	if err := deploy.WriteRestoreStep(c.session, c.registers, deletions); err != nil {
+		return err
+	}
+	return deploy.WriteRestoreStep(c.session, c.registers, specs)
 }
 
 func (c *sessionCluster) awaitExit(ctx context.Context, keys []string) error {
@@ -184,7 +159,7 @@ func findInstances(status *api.Status, keys []string) (running, unreachable []st
 	return slices.Compact(running), slices.Compact(unreachable)
 }
 
-func (p *plan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
+func (p *restorePlan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
 	t := volumes.Target{Name: v.Name, Directories: v.Directories, NoUndo: v.NoUndo, Timeout: timeout}
 	t.Label = volumes.Label{ID: p.Saved.ID, Release: p.Release}
 	if v.isUndo {
@@ -196,7 +171,7 @@ func (p *plan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
 	return t
 }
 
-func (c *sessionCluster) save(ctx context.Context, p *plan, v VolumeChange) error {
+func (c *sessionCluster) save(ctx context.Context, p *restorePlan, v VolumeChange) error {
 	saved, err := p.targetOf(v, c.timeout).Save(ctx, c.session, p.Saved)
 	if errors.Is(err, volumes.ErrIncomplete) {
 		c.session.App.Talk("warning: volume %s is not saved, because %v", v.Name, err)
@@ -212,7 +187,7 @@ func (c *sessionCluster) save(ctx context.Context, p *plan, v VolumeChange) erro
 // othersTimeout limits the waits for a volume that a restore does not need. It may be the reason why a release has failed.
 const othersTimeout = time.Minute
 
-func (c *sessionCluster) saveOthers(ctx context.Context, p *plan) {
+func (c *sessionCluster) saveOthers(ctx context.Context, p *restorePlan) {
 	for _, name := range p.Others {
 		target := volumes.Target{Name: name, Timeout: othersTimeout}
 		if _, err := target.Save(ctx, c.session, p.Saved); err != nil {
@@ -222,7 +197,7 @@ func (c *sessionCluster) saveOthers(ctx context.Context, p *plan) {
 	}
 }
 
-func (c *sessionCluster) findSaved(ctx context.Context, p *plan, v VolumeChange) (volumes.Source, bool, error) {
+func (c *sessionCluster) findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
 	status, err := c.session.Status(false)
 	if err != nil {
 		return volumes.Source{}, false, err
@@ -274,7 +249,7 @@ func countUnreachable(status *api.Status, volume string) (count int) {
 	return count
 }
 
-func (c *sessionCluster) replace(ctx context.Context, p *plan, v VolumeChange, check func() error) error {
+func (c *sessionCluster) replace(ctx context.Context, p *restorePlan, v VolumeChange, check func() error) error {
 	target := p.targetOf(v, c.timeout)
 	target.Check = check
 
@@ -298,7 +273,7 @@ func describeSource(v VolumeChange) string {
 }
 
 // attend keeps the cluster from raising an alarm about held projects, until stop is called.
-func attend(ctx context.Context, dialer api.Dialer, plans []*plan) (stop func()) {
+func attend(ctx context.Context, dialer api.Dialer, plans []*restorePlan) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	beat := func() (bool, error) {
 		cell, err := dialer.Client()

@@ -17,11 +17,11 @@ import (
 
 	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/images"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
@@ -135,7 +135,7 @@ func Lost(ctx context.Context, s *client.Session, backup, cell string, yes bool)
 		return err
 	}
 
-	hasOtherSource := func(p *plan) bool { return p.Summary != summaryOf(r.sources.of(p.Project).ID) }
+	hasOtherSource := func(p *restorePlan) bool { return p.Summary != summaryOf(r.sources.of(p.Project).ID) }
 	for _, i := range interrupted {
 		outcome := workload.RestoreDone
 		if slices.ContainsFunc(i.plans, hasOtherSource) {
@@ -220,7 +220,7 @@ func (r *restoreRun) run() error {
 	// Otherwise, repeating a restore whose workloads have failed would succeed.
 	for _, project := range w.unchanged {
 		if r.options.Wait {
-			r.results.try(project, func() error { return workloads.AwaitServing(r.ctx, r.session, now.keysOf(project), r.options.Timeout) })
+			r.results.try(project, func() error { return deploy.AwaitServing(r.ctx, r.session, now.keysOf(project), r.options.Timeout) })
 		}
 	}
 
@@ -464,20 +464,12 @@ func (r *restoreRun) offerEarlier(damaged api.Backup, cause error) error {
 }
 
 func (r *restoreRun) readCluster() (cluster, error) {
-	now := cluster{workloads: map[string]*workload.Spec{}}
-	all, err := r.session.Workloads()
+	registers, err := r.session.ReadAll()
 	if err != nil {
-		return now, err
+		return cluster{}, err
 	}
 
-	for _, entries := range all {
-		for _, v := range client.LiveValues(entries) {
-			if spec, err := workload.Decode(v.Value); err == nil {
-				now.workloads[entries.Key] = spec
-			}
-		}
-	}
-
+	now := cluster{workloads: registers.Specs()}
 	now.volumes, err = client.Agree(r.session, "the volumes", func(host *client.Session) (map[string]bool, error) {
 		status, err := host.Status(false)
 		if err != nil {

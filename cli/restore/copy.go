@@ -12,7 +12,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
@@ -26,7 +28,8 @@ type Copier struct {
 	from   string
 	atText string
 	at     time.Time // zero for the present data
-	flags  workloads.ApplyFlags
+	flags  deploy.Flags
+	force  bool
 }
 
 // Register adds --data-from and --at.
@@ -50,33 +53,29 @@ func (c *Copier) Parse() (err error) {
 }
 
 // Apply creates the project as a copy if the flags ask for one and it does not exist yet. Otherwise it applies it as usual.
-func (c *Copier) Apply(ctx context.Context, a *client.App, flags workloads.ApplyFlags, all []workloads.Desired, orphans []string) error {
+func (c *Copier) Apply(ctx context.Context, s *client.Session, d *deploy.Deployment, goal plan.Goal) error {
 	if c.from == "" {
-		return flags.Apply(ctx, a, all, orphans)
+		return d.Run(ctx, s, goal)
 	}
 
-	c.flags = flags
-	var exists bool
-	err := a.With(func(s *client.Session) error {
-		project, err := c.projectOf(all)
-		if err != nil {
-			return err
-		}
-
-		exists, err = c.continueCopy(ctx, s, project)
-		if err != nil || exists {
-			return err
-		}
-		return c.createCopy(ctx, s, project, all)
-	})
-	if err != nil || !exists {
+	c.flags = d.Flags
+	c.force = goal.Force
+	project, err := c.projectOf(goal.Workloads)
+	if err != nil {
 		return err
 	}
 
-	return c.flags.Apply(ctx, a, all, orphans)
+	exists, err := c.continueCopy(ctx, s, project)
+	if err != nil {
+		return err
+	}
+	if exists {
+		return d.Run(ctx, s, goal)
+	}
+	return c.createCopy(ctx, s, project, d, goal)
 }
 
-func (c *Copier) projectOf(all []workloads.Desired) (string, error) {
+func (c *Copier) projectOf(all []plan.Desired) (string, error) {
 	projects := map[string]bool{}
 	for _, d := range all {
 		projects[d.Spec.ProjectName(d.Key)] = true
@@ -84,9 +83,9 @@ func (c *Copier) projectOf(all []workloads.Desired) (string, error) {
 
 	switch {
 	case len(projects) != 1:
-		return "", workloads.Rejected("--data-from needs files with exactly one project")
+		return "", exit.Rejected("--data-from needs files with exactly one project")
 	case projects[c.from]:
-		return "", workloads.Rejected("the copy of " + c.from + " needs a name of its own\n  Set a project name with -p.")
+		return "", exit.Rejected("the copy of " + c.from + " needs a name of its own\n  Set a project name with -p.")
 	}
 	return slices.Collect(maps.Keys(projects))[0], nil
 }
@@ -102,7 +101,7 @@ func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project st
 	if len(interrupted) > 0 {
 		i := interrupted[0]
 		if i.plans[0].From != c.from || c.flags.DryRun {
-			return false, workloads.BeingRestoredError(project)
+			return false, deploy.BeingRestoredError(project)
 		}
 
 		s.App.Talk("finishing the interrupted copy")
@@ -110,18 +109,22 @@ func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project st
 		return true, b.finish()
 	}
 
-	specs, err := workloads.StoredSpecs(s)
-	for key, spec := range specs {
+	registers, err := s.ReadAll()
+	if err != nil {
+		return false, err
+	}
+
+	for key, spec := range registers.Specs() {
 		if spec.ProjectName(key) == project {
 			s.App.Talk("warning: %s exists, so it keeps its data\n  For a new copy, first run `%s`.",
 				project, cmdline.Format("colloid delete -p %s --volumes", project))
 			return true, nil
 		}
 	}
-	return false, err
+	return false, nil
 }
 
-func (c *Copier) createCopy(ctx context.Context, s *client.Session, project string, all []workloads.Desired) error {
+func (c *Copier) createCopy(ctx context.Context, s *client.Session, project string, d *deploy.Deployment, goal plan.Goal) error {
 	ask := func(host *client.Session) (rollbackChoice, error) {
 		c, err := Restoration{Project: project}.choose(host)
 		return rollbackChoice{history: c.history}, err
@@ -137,11 +140,8 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 	}
 
 	r.plan.From = c.from
-	r.steps, err = workloads.Plan(s, all)
-	if err != nil {
-		return err
-	}
-	if err := cmp.Or(r.addSteps(), r.validate(s), workloads.CheckSeen(r.steps, c.flags.Seen)); err != nil {
+	goal.CopyOf = c.from
+	if err := r.judge(s, goal); err != nil {
 		return err
 	}
 
@@ -150,37 +150,33 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 		return err
 	}
 
-	if err := c.flags.ConfirmSourceNetworks(s, r.steps, c.from); err != nil {
+	if err := r.change.Review(c.flags, false); err != nil {
 		return err
 	}
 
 	if c.flags.DryRun && c.at.IsZero() {
 		sizes := map[string]uint64{}
 		for _, name := range sources {
-			sizes[name] = workloads.FindVolume(r.history.Status, name).Bytes
+			sizes[name] = plan.FindVolume(r.history.Status, name).Bytes
 		}
-		if err := checkSpace(s.App, r.history.Status, sizes, c.flags.Force); err != nil {
+		if err := checkSpace(s.App, r.history.Status, sizes, c.force); err != nil {
 			return err
 		}
 	}
 
-	workloads.ReviewPolicy(ctx, s, r.steps)
-	workloads.AnnouncePorts(s.App, r.steps)
-	if c.flags.DryRun && c.flags.Format == client.FormatJSON {
-		return workloads.PrintPlanJSON(s.App, r.steps, c.flags.Force)
-	}
+	deploy.ReviewPolicy(ctx, s, r.change.Steps)
 	if c.flags.DryRun {
 		for _, name := range slices.Sorted(maps.Keys(sources)) {
 			s.App.Talk("volume %s would get the data of %s", name, sources[name])
 		}
-		return workloads.PrintPlan(s.App, r.steps, c.flags.Force)
+		return r.change.PrintDryRun(c.flags.Format)
 	}
 
 	if err := r.chooseCopiedData(ctx, s, c, sources); err != nil {
 		return err
 	}
-	if c.flags.File != "" {
-		r.plan.Commit = workloads.GitCommit(filepath.Dir(c.flags.File))
+	if d.File != "" {
+		r.plan.Commit = deploy.GitCommit(filepath.Dir(d.File))
 	}
 
 	b := newBatch(ctx, s, Options{c.flags.Wait.Enabled, c.flags.Wait.Timeout})
@@ -190,7 +186,7 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 	}
 
 	// Only the volumes that the original is known to lack are filled from local directories.
-	filler := workloads.NewFiller(s.App, all, c.flags.Wait.Timeout)
+	filler := r.change.Filler(d.Sources, c.flags.Wait.Timeout)
 	filler.Pending = slices.DeleteFunc(filler.Pending, func(fill *volumes.Fill) bool {
 		if _, isCopied := r.state.Volumes[fill.Group]; !isCopied {
 			return false
@@ -211,9 +207,9 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 	status, project, from := r.history.Status, r.plan.Project, r.plan.From
 	sources = map[string]string{}
 	var groups []string
-	for _, st := range r.steps {
+	for _, st := range r.change.Steps {
 		if names := st.Spec.Unreplicated(); len(names) > 0 {
-			return nil, workloads.Rejected(client.NameOf(st.Key) + " mounts the host directory " + names[0] + ", which cannot be copied\n" +
+			return nil, exit.Rejected(client.NameOf(st.Key) + " mounts the host directory " + names[0] + ", which cannot be copied\n" +
 				"  Mount a named volume there in the copy.")
 		}
 
@@ -223,11 +219,11 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 			}
 
 			name := st.Spec.VolumeGroup(st.Key, slot)
-			if v := workloads.FindVolume(status, name); v != nil && workloads.IsUsedOutside(status, v, project) {
-				return nil, workloads.Rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own\n" +
+			if v := plan.FindVolume(status, name); v != nil && deploy.IsUsedOutside(status, v, project) {
+				return nil, exit.Rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own\n" +
 					"  Remove the volume's `name:`, or include the project's name in it.")
 			} else if v != nil {
-				return nil, workloads.Rejected("volume " + name +
+				return nil, exit.Rejected("volume " + name +
 					" exists, and a copy never overwrites a volume\n  If the volume is left over from an earlier copy, run `" +
 					cmdline.Format("colloid volumes rm %s", name) + "`")
 			}
@@ -240,7 +236,7 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 	}
 
 	if len(sources) == 0 {
-		return nil, workloads.Rejected("project " + from + " has no volume that corresponds to one of " + project +
+		return nil, exit.Rejected("project " + from + " has no volume that corresponds to one of " + project +
 			"\n  Compare the names in `colloid volumes`. A deploy key also needs `" + cmdline.Format("colloid trust add NAME KEY --copy %s", from) + "`")
 	}
 
@@ -254,7 +250,7 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 }
 
 // findOriginal returns the volume group of another project that corresponds to one of a workload's, or "".
-func findOriginal(status *api.Status, st workloads.Step, slot uint16, project, from string) string {
+func findOriginal(status *api.Status, st *plan.Step, slot uint16, project, from string) string {
 	names := []string{st.Spec.GroupName(st.Key)}
 	for _, v := range st.Spec.Volumes {
 		names = append(names, v.Name)
@@ -267,7 +263,7 @@ func findOriginal(status *api.Status, st workloads.Step, slot uint16, project, f
 		}
 
 		original := (&workload.Spec{Group: from + rest}).VolumeGroup("", slot)
-		if v := workloads.FindVolume(status, original); v != nil && !workloads.IsUsedOutside(status, v, from) {
+		if v := plan.FindVolume(status, original); v != nil && !deploy.IsUsedOutside(status, v, from) {
 			return original
 		}
 	}
@@ -304,7 +300,7 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 	if err != nil {
 		return err
 	}
-	if err := checkSpace(s.App, status, sizes, c.flags.Force); err != nil {
+	if err := checkSpace(s.App, status, sizes, c.force); err != nil {
 		return err
 	}
 
@@ -325,7 +321,7 @@ func (c *Copier) stateOf(ctx context.Context, s *client.Session, status *api.Sta
 	// Some volumes of the original may have been replaced already, and others not.
 	isBeingRestored := func(w api.WorkloadStatus) bool { return w.Restoring && w.Project == c.from }
 	if slices.ContainsFunc(status.Workloads, isBeingRestored) {
-		return State{}, workloads.BeingRestoredError(c.from)
+		return State{}, deploy.BeingRestoredError(c.from)
 	}
 
 	if !c.at.IsZero() {

@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -11,10 +10,11 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -27,8 +27,8 @@ type Definition struct {
 	Environment workload.Environment // its secrets and files
 }
 
-func (d Definition) desired() (workloads.Desired, error) {
-	result := workloads.Desired{Key: d.Key, Place: "the backup"}
+func (d Definition) desired() (plan.Desired, error) {
+	result := plan.Desired{Key: d.Key, Place: "the backup", Origin: plan.FromBackup}
 	result.Spec, result.Launch = workload.Split(d.Spec)
 	result.Spec.EnvironmentDigest = [32]byte{}
 	environment := d.Environment
@@ -41,8 +41,7 @@ func (d Definition) desired() (workloads.Desired, error) {
 		}
 	}
 
-	result.Encoded, err = workload.Encode(result.Spec)
-	return result, err
+	return result, nil
 }
 
 // Restoration asks for a project to return to a state.
@@ -62,9 +61,9 @@ type Restoration struct {
 
 // Restore is the plan for one project, which the cluster would accept.
 type Restore struct {
-	plan    *plan
-	history *workloads.History
-	steps   []workloads.Step // of the workloads whose definitions come from elsewhere
+	plan    *restorePlan
+	history *deploy.History
+	change  *deploy.Change // has steps for the workloads whose definitions come from elsewhere
 
 	state       State
 	changes     []string // to the workloads
@@ -95,6 +94,7 @@ func PlanRestore(s *client.Session, q Restoration) (*Restore, error) {
 		return nil, err
 	}
 
+	r.changes = append(r.changes, r.change.Remarks(false)...)
 	if err := r.chooseVolumes(q.AllowsGaps); err != nil {
 		return nil, err
 	}
@@ -105,7 +105,7 @@ func PlanRestore(s *client.Session, q Restoration) (*Restore, error) {
 		r.compareTimes()
 	}
 
-	return r, r.validate(s)
+	return r, nil
 }
 
 // forgoUndo marks the volumes whose present data is not saved.
@@ -113,7 +113,7 @@ func (r *Restore) forgoUndo() {
 	for i, v := range r.plan.Volumes {
 		switch {
 		case v.IsNew:
-		case workloads.FindVolume(r.history.Status, v.Name).Replication == api.ReplicationSync:
+		case plan.FindVolume(r.history.Status, v.Name).Replication == api.ReplicationSync:
 			r.plan.Volumes[i].NoUndo = true
 		default:
 			r.note("volume %s is saved despite --no-undo, because it is replicated by snapshots", v.Name)
@@ -144,7 +144,7 @@ func (q Restoration) choose(host *client.Session) (c rollbackChoice, err error) 
 		return c, err
 	}
 
-	c.history, err = workloads.ReadHistory(host, status, q.Project)
+	c.history, err = deploy.ReadHistory(host, status, q.Project)
 	switch {
 	case err != nil:
 	case q.release != "":
@@ -167,7 +167,7 @@ func (c rollbackChoice) conclusionWithData() any {
 	}
 
 	for _, w := range h.Status.Workloads {
-		if workloads.ProjectOf(w.Key, w.Project) == h.Project {
+		if deploy.ProjectOf(w.Key, w.Project) == h.Project {
 			conclusions = append(conclusions, w.State == api.WorkloadConflict, w.Restoring, hasFinished(&w), servesAnother(&w))
 		}
 	}
@@ -185,27 +185,33 @@ func hasFinished(w *api.WorkloadStatus) bool {
 
 // servesAnother reports whether a workload runs its last good revision instead of the one that was applied.
 func servesAnother(w *api.WorkloadStatus) bool {
-	return w != nil && (w.Desired != "" || workloads.ServesPreviousRevision(w))
+	return w != nil && (w.Desired != "" || plan.ServesPreviousRevision(w))
 }
 
 // newRestore returns a restore that knows how to go back to the present state.
-func newRestore(s *client.Session, h *workloads.History, summary string) (*Restore, error) {
+func newRestore(s *client.Session, h *deploy.History, summary string) (*Restore, error) {
 	for _, w := range h.Status.Workloads {
 		switch {
-		case workloads.ProjectOf(w.Key, w.Project) != h.Project:
+		case deploy.ProjectOf(w.Key, w.Project) != h.Project:
 		case w.Restoring:
-			return nil, workloads.BeingRestoredError(h.Project)
+			return nil, deploy.BeingRestoredError(h.Project)
 		case w.State == api.WorkloadConflict:
 			return nil, exit.Errorf(exit.Conflict, "%s is in conflict\n  Run `%s` first.",
 				client.NameOf(w.Key), cmdline.Format("colloid resolve %s", client.NameOf(w.Key)))
 		}
 	}
 
-	p := &plan{
+	p := &restorePlan{
 		Project: h.Project, Summary: summary, OneOff: h.OneOffJobs(), Previous: map[string][]byte{}, Target: map[string][]byte{},
 	}
+
+	registers, err := s.Read(slices.Collect(maps.Keys(h.Stored))...)
+	if err != nil {
+		return nil, err
+	}
+
 	for key := range h.Stored {
-		spec, err := runningSpec(s, h, key)
+		spec, err := runningSpec(s, registers, h, key)
 		if err != nil {
 			return nil, err
 		}
@@ -219,12 +225,8 @@ func newRestore(s *client.Session, h *workloads.History, summary string) (*Resto
 
 // runningSpec returns the spec that would continue what a workload does now. After a restore no earlier revision can stand in,
 // and no result of a job counts.
-func runningSpec(s *client.Session, h *workloads.History, key string) (*workload.Spec, error) {
-	held, err := s.Get(key)
-	if err != nil {
-		return nil, err
-	}
-	if err := held.CheckSigned(); err != nil {
+func runningSpec(s *client.Session, registers *client.Registers, h *deploy.History, key string) (*workload.Spec, error) {
+	if err := registers.Get(key).CheckSigned(); err != nil {
 		return nil, err
 	}
 
@@ -236,12 +238,12 @@ func runningSpec(s *client.Session, h *workloads.History, key string) (*workload
 		return spec, nil
 	}
 
-	good, encoded, err := workloads.StoredSpec(s, workloads.RolloutKey(key, "good"))
+	good, err := deploy.GoodRevision(s, registers, key)
 	if err != nil {
 		return nil, err
 	}
 
-	mayReturn := good != nil && good.RestoreID >= spec.RestoreID && s.CheckWasSigned(key, encoded, nil) == nil
+	mayReturn := good != nil && good.RestoreID >= spec.RestoreID
 	if !mayReturn {
 		return spec, nil
 	}
@@ -251,21 +253,15 @@ func runningSpec(s *client.Session, h *workloads.History, key string) (*workload
 // withoutRun returns a job that does not run, and for which nothing waits, until its file is applied again.
 func withoutRun(job *workload.Spec) *workload.Spec {
 	spec := *job
-	spec.Replicas = 0
-	spec.EveryCell = false
-	spec.StoppedReplicas = 0
-	spec.StoppedEveryCell = false
+	spec.SetReplicas(0, false)
 	return &spec
 }
 
 // addRevision adds a spec to those of a plan. All workloads start anew, so each waits for its dependencies anyway.
 func addRevision(revisions map[string][]byte, key string, spec *workload.Spec) error {
-	d := workloads.Desired{Spec: spec}
-	d.SetOutdatedWrites(func(string) uint64 { return 0 })
-
-	encoded, err := workload.Encode(d.Spec)
+	encoded, err := workload.Encode(plan.WithOutdatedWrites(spec, func(string) uint64 { return 0 }))
 	if err != nil {
-		return workloads.Rejected(client.NameOf(key) + ": " + err.Error())
+		return exit.Rejected(client.NameOf(key) + ": " + err.Error())
 	}
 
 	revisions[key] = encoded
@@ -276,8 +272,12 @@ func addRevision(revisions map[string][]byte, key string, spec *workload.Spec) e
 // later data.
 func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restoration) (err error) {
 	back := &rollback{rollbackChoice: choice, withData: true, dataFlags: q.dataFlags, sealed: map[string][]string{}}
-	r.steps, err = back.plan(s)
+	goal := plan.Goal{Delete: back.orphans(), RestoresData: true, Force: q.AllowsGaps}
+	goal.Workloads, err = back.definitions(s)
 	if err != nil {
+		return err
+	}
+	if err := r.judge(s, goal); err != nil {
 		return err
 	}
 
@@ -289,7 +289,7 @@ func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restorati
 		r.note("%s returns to release %d from %s (%s)", r.plan.Project, choice.target.Number, formatTime(choice.target.Time), choice.target.Outcome)
 	}
 
-	for _, st := range r.steps {
+	for _, st := range r.change.Steps {
 		changes := slices.Concat(st.Changes, back.sealed[st.Key])
 		if st.Spec.Job && st.Spec.Schedule == "" {
 			changes = []string{"does not run again"}
@@ -305,7 +305,7 @@ func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restorati
 		r.note("%s is deleted, because the release did not have it; its volumes are kept", client.NameOf(key))
 	}
 
-	return r.addSteps()
+	return nil
 }
 
 // keepAndCreate chooses the present revisions, and adds new workloads.
@@ -337,22 +337,18 @@ func (r *Restore) keepAndCreate(s *client.Session, q Restoration) (err error) {
 		r.note("  Secrets keep their current values too. If a password has changed since then, apply the old password afterwards.")
 	}
 
-	var all []workloads.Desired
+	var all []plan.Desired
 	for _, definition := range q.Create {
 		d, err := definition.desired()
 		if err != nil {
-			return workloads.Rejected(fmt.Sprintf("%s: %v", client.NameOf(definition.Key), err))
+			return exit.Rejected(fmt.Sprintf("%s: %v", client.NameOf(definition.Key), err))
 		}
 
 		all = append(all, d)
 		r.note("%s", describeCreation(definition))
 	}
 
-	r.steps, err = workloads.Plan(s, all)
-	if err != nil {
-		return err
-	}
-	return r.addSteps()
+	return r.judge(s, plan.Goal{Workloads: all, RestoresData: true, Force: q.AllowsGaps})
 }
 
 func describeCreation(d Definition) string {
@@ -366,14 +362,19 @@ func describeCreation(d Definition) string {
 	return line
 }
 
-func (r *Restore) addSteps() error {
-	for i, st := range r.steps {
-		r.steps[i].IsRestored = true
+// judge has the planner and the hosts accept the outcome, so that no restore stops a project and then cannot finish.
+func (r *Restore) judge(s *client.Session, goal plan.Goal) (err error) {
+	r.change, err = deploy.Prepare(s, goal)
+	if err != nil {
+		return err
+	}
+
+	for _, st := range r.change.Steps {
 		if err := addRevision(r.plan.Target, st.Key, st.Spec); err != nil {
 			return err
 		}
 	}
-	return nil
+	return r.validateHolds()
 }
 
 func (r *Restore) note(format string, arguments ...any) {
@@ -389,17 +390,17 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 
 	status := r.history.Status
 	for _, name := range slices.Sorted(maps.Keys(r.state.Volumes)) {
-		directories := workloads.DirectoriesOf(specs, name)
+		directories := deploy.DirectoriesOf(specs, name)
 		if len(directories) == 0 {
 			continue
 		}
 
-		v := VolumeChange{Name: name, Source: r.state.Volumes[name].Source, IsNew: workloads.FindVolume(status, name) == nil}
+		v := VolumeChange{Name: name, Source: r.state.Volumes[name].Source, IsNew: plan.FindVolume(status, name) == nil}
 		if v.Source.Backup != "" || r.plan.From != "" {
 			v.Directories = directories
 		}
 		// Its present data could not be saved, so the restore would stop the project and then be stuck.
-		if !v.IsNew && workloads.FindVolume(status, name).State == api.VolumeUnavailable {
+		if !v.IsNew && plan.FindVolume(status, name).State == api.VolumeUnavailable {
 			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed\n"+
 				"  Bring the volume's hosts back. If they are lost, delete its workloads, run `%s`, and restore from a backup.", name,
 				cmdline.Format("colloid volumes rm %s", name))
@@ -411,7 +412,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		_, isCovered := r.state.Volumes[v.Name]
 		_, slot := workload.SplitVolumeGroup(v.Name)
 		switch {
-		case len(workloads.DirectoriesOf(specs, v.Name)) == 0:
+		case len(deploy.DirectoriesOf(specs, v.Name)) == 0:
 		case isCovered:
 			r.noteOtherUsers(v)
 		case slot == 0 && !allowsGaps && r.state.Backup == nil:
@@ -426,7 +427,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 
 	for _, name := range r.history.VolumesOf(r.history.Stored) {
 		isReplaced := slices.ContainsFunc(r.plan.Volumes, func(v VolumeChange) bool { return v.Name == name })
-		if !isReplaced && volumes.CanSave(*workloads.FindVolume(status, name)) {
+		if !isReplaced && volumes.CanSave(*plan.FindVolume(status, name)) {
 			r.plan.Others = append(r.plan.Others, name)
 		}
 	}
@@ -447,32 +448,24 @@ func (r *Restore) noteOtherUsers(v api.VolumeStatus) {
 	}
 }
 
-// validate asks the cells whether they would accept the holds and the revisions, so that no restore stops a project and
-// then cannot finish.
-func (r *Restore) validate(s *client.Session) error {
-	removed := slices.DeleteFunc(r.plan.keys(), func(key string) bool {
-		return r.plan.Target[key] != nil || workloads.FindStep(r.steps, client.NameOf(key)) != nil
-	})
-	if err := cmp.Or(workloads.Validate(s, r.steps, removed), workloads.CheckPorts(s, r.steps, removed)); err != nil {
-		return err
-	}
-
+// validateHolds asks the hosts whether they would let this operator hold the workloads.
+func (r *Restore) validateHolds() error {
 	specs := maps.Clone(r.history.Stored)
-	for _, st := range r.steps {
+	for _, st := range r.change.Steps {
 		if r.plan.From != "" { // the right to copy shows only in a held spec
 			specs[st.Key] = st.Spec
 		}
 	}
 
-	trial := &plan{ID: r.raiseID(newRestoreID()), From: r.plan.From}
+	trial := &restorePlan{ID: r.raiseID(newRestoreID()), From: r.plan.From}
 	holder := &procedure{run: math.MaxUint32}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		encoded, err := workload.Encode(holder.held(trial, specs[key], workload.RestoreReplacing))
 		if err != nil {
-			return workloads.Rejected(client.NameOf(key) + ": " + err.Error())
+			return exit.Rejected(client.NameOf(key) + ": " + err.Error())
 		}
-		if err := s.Validate(key, encoded); err != nil {
-			return s.Explain(key, err)
+		if err := r.change.Validate(key, encoded); err != nil {
+			return err
 		}
 	}
 
@@ -481,8 +474,8 @@ func (r *Restore) validate(s *client.Session) error {
 
 // IsEmpty reports whether the restore would do nothing but restart the project.
 func (r *Restore) IsEmpty() bool {
-	isCreated := func(st workloads.Step) bool { return st.ApplyResult == workloads.Created }
-	return len(r.plan.Volumes) == 0 && r.plan.RollbackTo == 0 && !slices.ContainsFunc(r.steps, isCreated)
+	isCreated := func(st *plan.Step) bool { return st.Result == plan.Created }
+	return len(r.plan.Volumes) == 0 && r.plan.RollbackTo == 0 && !slices.ContainsFunc(r.change.Steps, isCreated)
 }
 
 // ReplacesData reports whether a volume that exists gets other data.

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/workloads"
@@ -40,7 +41,7 @@ are taken when the next release begins. They are kept for seven days if the host
 		},
 		RunE: func(command *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
-				h, err := workloads.FindHistory(s, arguments[0])
+				h, err := deploy.FindHistory(s, arguments[0])
 				if err != nil {
 					return err
 				}
@@ -69,7 +70,7 @@ type releaseRow struct {
 	Versions map[string]string `json:"versions"`
 }
 
-func printReleases(a *client.App, h *workloads.History, format client.OutputFormat, snapshots Snapshots) error {
+func printReleases(a *client.App, h *deploy.History, format client.OutputFormat, snapshots Snapshots) error {
 	rows := []releaseRow{}
 	for i, release := range h.Releases {
 		row := releaseRow{Release: release, Current: h.Current == &h.Releases[i], Versions: map[string]string{}}

@@ -15,8 +15,9 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/workloads"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
@@ -36,18 +37,18 @@ type batch struct {
 	options Options
 
 	results    results
-	released   map[string]*workloads.Deployment // by project
-	incomplete bool                             // some files were restored without all their attributes
+	released   map[string]*deploy.Deployment // by project
+	incomplete bool                          // some files were restored without all their attributes
 }
 
 func newBatch(ctx context.Context, s *client.Session, options Options) *batch {
-	return &batch{ctx: ctx, session: s, options: options, results: results{}, released: map[string]*workloads.Deployment{}}
+	return &batch{ctx: ctx, session: s, options: options, results: results{}, released: map[string]*deploy.Deployment{}}
 }
 
 // begin carries out new plans, and returns once their workloads are released.
 func (b *batch) begin(restores ...*Restore) {
-	var plans []*plan
-	byPlan := map[*plan]*Restore{}
+	var plans []*restorePlan
+	byPlan := map[*restorePlan]*Restore{}
 	for _, r := range restores {
 		plans = append(plans, r.plan)
 		byPlan[r.plan] = r
@@ -60,7 +61,7 @@ func (b *batch) begin(restores ...*Restore) {
 		func(r *Restore) error { return r.store(b.session, r.raiseID(id)) },
 		func(*Restore) error { return confirm() },
 	} {
-		b.results.each(plans, func(p *plan) error {
+		b.results.each(plans, func(p *restorePlan) error {
 			if err := step(byPlan[p]); err != nil {
 				return exit.WithLine(err, "nothing was changed")
 			}
@@ -73,7 +74,7 @@ func (b *batch) begin(restores ...*Restore) {
 
 // finish waits for the projects that were released, if the options say so, and returns the command's error.
 func (b *batch) finish() error {
-	flags := workloads.WaitFlags{Enabled: b.options.Wait, Timeout: b.options.Timeout}
+	flags := deploy.WaitFlags{Enabled: b.options.Wait, Timeout: b.options.Timeout}
 	result := &b.session.App.Result
 	for _, project := range slices.Sorted(maps.Keys(b.released)) {
 		routes := result.Routes
@@ -136,13 +137,13 @@ func (r *Restore) store(s *client.Session, id uint64) error {
 	if err := r.checkUnchanged(s); err != nil {
 		return err
 	}
-	if err := workloads.StoreEnvironments(s, r.steps); err != nil {
+	if err := r.change.StoreEnvironments(); err != nil {
 		return err
 	}
 
 	// The saved data belongs to the release that ends, and a rollback to that one undoes the restore.
 	if h.Current == nil && len(h.Stored) > 0 {
-		ending, err := new(workloads.Deployment).RecordProject(s, h, nil)
+		ending, err := new(deploy.Deployment).RecordProject(s, h, nil)
 		if err != nil {
 			return s.Explain("record the release of "+p.Project, err)
 		}
@@ -178,11 +179,12 @@ func (r *Restore) store(s *client.Session, id uint64) error {
 
 // checkUnchanged fails if the project has changed since the plan was shown, which can be long ago.
 func (r *Restore) checkUnchanged(s *client.Session) error {
-	specs, err := workloads.StoredSpecs(s)
+	registers, err := s.ReadAll()
 	if err != nil {
 		return err
 	}
 
+	specs := registers.Specs()
 	maps.DeleteFunc(specs, func(key string, spec *workload.Spec) bool {
 		return spec.ProjectName(key) != r.plan.Project || slices.Contains(r.plan.OneOff, key)
 	})
@@ -193,9 +195,9 @@ func (r *Restore) checkUnchanged(s *client.Session) error {
 }
 
 // execute takes steps 2 to 5, and records the releases.
-func (b *batch) execute(plans []*plan, outcome workload.RestorePhase) {
+func (b *batch) execute(plans []*restorePlan, outcome workload.RestorePhase) {
 	plans = b.results.remaining(plans)
-	c := &sessionCluster{session: b.session, timeout: b.options.Timeout, stored: map[string]*client.Stored{}}
+	c := &sessionCluster{session: b.session, timeout: b.options.Timeout}
 	r := &procedure{cluster: c, plans: plans, outcome: outcome, run: rand.Uint32(), results: b.results}
 
 	stop := attend(b.ctx, b.session.Dialer, plans)
@@ -231,10 +233,10 @@ func explainInterruption(err error, project string, outcome workload.RestorePhas
 }
 
 // record reports the end of a restore, and records the project's new release.
-func (p *plan) record(s *client.Session, outcome workload.RestorePhase) (*workloads.Deployment, error) {
-	d := &workloads.Deployment{Summary: p.Summary, RollbackTo: p.RollbackTo, Commit: p.Commit}
+func (p *restorePlan) record(s *client.Session, outcome workload.RestorePhase) (*deploy.Deployment, error) {
+	d := &deploy.Deployment{Summary: p.Summary, RollbackTo: p.RollbackTo, Commit: p.Commit}
 	if outcome == workload.RestoreUndone {
-		d = &workloads.Deployment{Summary: "abort " + p.Summary}
+		d = &deploy.Deployment{Summary: "abort " + p.Summary}
 	}
 
 	specs, err := p.revisions(outcome)
@@ -243,7 +245,7 @@ func (p *plan) record(s *client.Session, outcome workload.RestorePhase) (*worklo
 	}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		encoded, _ := workload.Encode(specs[key]) // it has been written
-		d.Steps = append(d.Steps, workloads.Step{Desired: workloads.Desired{Key: key, Spec: specs[key], Encoded: encoded}, ApplyResult: workloads.Updated})
+		d.Steps = append(d.Steps, &plan.Step{Desired: plan.Desired{Key: key, Spec: specs[key]}, Encoded: encoded, Result: plan.Updated})
 	}
 
 	d.Status, err = s.Status(false)
@@ -256,11 +258,11 @@ func (p *plan) record(s *client.Session, outcome workload.RestorePhase) (*worklo
 		return d, nil
 	}
 
-	d.Histories = map[string]*workloads.History{p.Project: {Project: p.Project}}
+	d.Histories = map[string]*deploy.History{p.Project: {Project: p.Project}}
 	return d, d.Record(s)
 }
 
-func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
+func (p *restorePlan) report(a *client.App, outcome workload.RestorePhase) {
 	isSaved := !slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return v.NoUndo })
 	if outcome == workload.RestoreUndone {
 		if isSaved {
@@ -297,7 +299,7 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 }
 
 // Interrupted is a restore that has begun, but not ended.
-type Interrupted struct{ plans []*plan }
+type Interrupted struct{ plans []*restorePlan }
 
 // findInterrupted returns the restore that holds a project, with the other projects that it holds. For "" it returns all.
 // A project whose plan cannot be read fails.
@@ -309,7 +311,7 @@ func (b *batch) findInterrupted(project string) ([]Interrupted, error) {
 
 	holds := map[string]map[string]*workload.Spec{} // by project and key
 	for _, held := range stored {
-		if spec := workloads.HeldSpec(held); spec != nil {
+		if spec := workload.HeldBy(client.SpecsIn(held)); spec != nil {
 			name := spec.ProjectName(held.Key)
 			if holds[name] == nil {
 				holds[name] = map[string]*workload.Spec{}
@@ -324,7 +326,7 @@ func (b *batch) findInterrupted(project string) ([]Interrupted, error) {
 		return slices.MaxFunc(slices.Collect(maps.Values(holds[name])), byID)
 	}
 
-	byID := map[uint64][]*plan{}
+	byID := map[uint64][]*restorePlan{}
 	for _, name := range slices.Sorted(maps.Keys(holds)) {
 		hold := latest(name)
 		if project != "" && (holds[project] == nil || hold.RestoreID != latest(project).RestoreID) {
@@ -347,14 +349,14 @@ func (b *batch) findInterrupted(project string) ([]Interrupted, error) {
 }
 
 // readPlan returns the plan for which a held spec vouches.
-func readPlan(s *client.Session, project string, hold *workload.Spec) (*plan, error) {
-	return client.AskAny(s, func(host *client.Session) (*plan, error) {
+func readPlan(s *client.Session, project string, hold *workload.Spec) (*restorePlan, error) {
+	return client.AskAny(s, func(host *client.Session) (*restorePlan, error) {
 		var record api.Release
 		if err := host.Call(api.CodeRestorePlan, []byte(project+"."+formatRestoreID(hold.RestoreID)), &record); err != nil {
 			return nil, host.Explain("read the plan for "+project, err)
 		}
 
-		p := &plan{digest: sha256.Sum256(record.RestorePlan)}
+		p := &restorePlan{digest: sha256.Sum256(record.RestorePlan)}
 		isGenuine := p.digest == hold.Restore.Plan && json.Unmarshal(record.RestorePlan, p) == nil
 		matchesHold := p.Project == project && p.ID == hold.RestoreID && p.From == hold.Restore.From
 		if !isGenuine || !matchesHold {
@@ -366,7 +368,7 @@ func readPlan(s *client.Session, project string, hold *workload.Spec) (*plan, er
 
 // checkRights keeps a deploy key from having an admin finish, with the admin's rights, a plan that exceeds its own. It also
 // keeps a deploy key from taking over a restore that it could not finish.
-func (p *plan) checkRights(s *client.Session, outcome workload.RestorePhase) error {
+func (p *restorePlan) checkRights(s *client.Session, outcome workload.RestorePhase) error {
 	if isSigned, err := s.RequiresSignatures(); !isSigned {
 		return err
 	}
@@ -402,7 +404,7 @@ func (p *plan) checkRights(s *client.Session, outcome workload.RestorePhase) err
 	return nil
 }
 
-func (p *plan) checkOperator(o trust.Operator, outcome workload.RestorePhase) error {
+func (p *restorePlan) checkOperator(o trust.Operator, outcome workload.RestorePhase) error {
 	if o.Role != trust.RoleDeploy {
 		return nil
 	}
@@ -438,7 +440,7 @@ func (p *plan) checkOperator(o trust.Operator, outcome workload.RestorePhase) er
 // resume completes a restore or, with the outcome RestoreUndone, returns to the data and the revisions from before it.
 func (b *batch) resume(i Interrupted, outcome workload.RestorePhase) {
 	unconfirmed := confirmWithPeers(b.session)
-	b.results.each(i.plans, func(p *plan) error {
+	b.results.each(i.plans, func(p *restorePlan) error {
 		if unconfirmed != nil {
 			return unconfirmed
 		}

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/volumes"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -40,7 +40,7 @@ func TestParseAt(t *testing.T) {
 
 func TestStateBelongsToTheReleaseThatWroteIt(t *testing.T) {
 	at := func(second int64) time.Time { return time.Unix(second, 0) }
-	h := &workloads.History{Releases: []api.Release{{Number: 12, Time: at(120)}, {Number: 11, Time: at(110)}, {Number: 2, Time: at(20)}}}
+	h := &deploy.History{Releases: []api.Release{{Number: 12, Time: at(120)}, {Number: 11, Time: at(110)}, {Number: 2, Time: at(20)}}}
 	for _, c := range []struct {
 		state State
 		want  uint32
@@ -77,12 +77,12 @@ func TestPlanOfADeployKeyStaysWithinItsRights(t *testing.T) {
 		return []VolumeChange{{Name: name, Source: volumes.Source{Volume: source, Snapshot: "aa"}}}
 	}
 
-	copied := plan{From: "shop", Target: map[string][]byte{"spread.pr-web": encode(workload.Spec{})}, Volumes: gets("pr-db-0", "shop-db-0")}
+	copied := restorePlan{From: "shop", Target: map[string][]byte{"spread.pr-web": encode(workload.Spec{})}, Volumes: gets("pr-db-0", "shop-db-0")}
 	if err := copied.checkOperator(ci, workload.RestoreDone); err != nil {
 		t.Error(err)
 	}
 
-	for name, p := range map[string]plan{
+	for name, p := range map[string]restorePlan{
 		"another's workload":  {Target: map[string][]byte{"spread.bank": encode(workload.Spec{})}},
 		"another's deletion":  {OneOff: []string{"spread.bank"}},
 		"another's network":   {Target: map[string][]byte{"spread.pr-web": encode(workload.Spec{Networks: []string{"bank"}})}},
@@ -109,7 +109,7 @@ func FuzzParseAt(f *testing.F) {
 func TestRestoreWarnsOfARevokedHost(t *testing.T) {
 	for _, isRevoked := range []bool{false, true} {
 		status := &api.Status{Cells: []api.CellInfo{{ID: "0000000000000002", Hostname: "host2", Revoked: isRevoked}}}
-		r := &Restore{plan: &plan{Volumes: []VolumeChange{{Name: "db-0"}}}, history: &workloads.History{Status: status}}
+		r := &Restore{plan: &restorePlan{Volumes: []VolumeChange{{Name: "db-0"}}}, history: &deploy.History{Status: status}}
 		if text := fmt.Sprint(r.Describe()); strings.Contains(text, "a revoked host (host2)") != isRevoked {
 			t.Errorf("got %s", text)
 		}
@@ -119,7 +119,7 @@ func TestRestoreWarnsOfARevokedHost(t *testing.T) {
 func TestSourcesFromDifferentTimesAreReported(t *testing.T) {
 	now := time.Now()
 	for gap, want := range map[time.Duration]bool{5 * time.Second: false, 6 * time.Hour: true} {
-		r := &Restore{plan: &plan{Volumes: []VolumeChange{{Name: "db-0"}, {Name: "uploads-0"}}}}
+		r := &Restore{plan: &restorePlan{Volumes: []VolumeChange{{Name: "db-0"}, {Name: "uploads-0"}}}}
 		r.state.Volumes = map[string]VolumeState{"db-0": {Time: now.Add(-gap)}, "uploads-0": {Time: now}}
 
 		r.compareTimes()

@@ -31,7 +31,7 @@ func (r results) try(project string, step func() error) {
 
 // each takes a step for every plan. A volume that projects share is restored by one of them, and if that project fails, the
 // others must not start without the data.
-func (r results) each(plans []*plan, step func(*plan) error) {
+func (r results) each(plans []*restorePlan, step func(*restorePlan) error) {
 	for _, p := range plans {
 		r.try(p.Project, func() error { return step(p) })
 	}
@@ -45,7 +45,7 @@ func (r results) each(plans []*plan, step func(*plan) error) {
 	}
 }
 
-func (r results) checkSharedVolumes(p *plan, plans []*plan) error {
+func (r results) checkSharedVolumes(p *restorePlan, plans []*restorePlan) error {
 	for _, other := range plans {
 		if r[other.Project] == nil {
 			continue
@@ -66,8 +66,8 @@ func (r results) checkSharedVolumes(p *plan, plans []*plan) error {
 }
 
 // remaining returns the plans whose projects have not failed.
-func (r results) remaining(plans []*plan) []*plan {
-	return slices.DeleteFunc(slices.Clone(plans), func(p *plan) bool { return r[p.Project] != nil })
+func (r results) remaining(plans []*restorePlan) []*restorePlan {
+	return slices.DeleteFunc(slices.Clone(plans), func(p *restorePlan) bool { return r[p.Project] != nil })
 }
 
 // ErrPartial is in the chain of the error of a command that has restored some projects, and has failed for others.

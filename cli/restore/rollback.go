@@ -12,10 +12,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -23,9 +24,9 @@ import (
 
 // rollback is one run of `colloid rollback`.
 type rollback struct {
-	workloads.ApplyFlags
+	deploy.Flags
 	dataFlags
-	withData bool
+	withData, force, removeOrphans bool
 
 	rollbackChoice
 	sealed      map[string][]string // changes of secrets and files, by key
@@ -34,7 +35,7 @@ type rollback struct {
 
 // rollbackChoice is the release to which a project returns.
 type rollbackChoice struct {
-	history *workloads.History
+	history *deploy.History
 	target  *api.Release
 }
 
@@ -62,7 +63,8 @@ By default, volumes do not change, so the old code must be able to use the curre
 
 With --with-data, the whole project stops, and its volumes return to their state at the end of that release. The
 current data is saved in snapshots first, so another rollback can undo this one. Services that the release did not
-have are deleted. If the command is interrupted, see "colloid restore --help".
+have are deleted. After another rollback, --with-data needs RELEASE. If the command is interrupted, see
+"colloid restore --help".
 
 Jobs such as migrations do not run again, and no service waits for them. Each service keeps its current number of
 replicas. Secrets keep their current values; this covers the files under /run/secrets and the variables of secret
@@ -85,9 +87,9 @@ or --keep-secrets.`,
 	flags := command.Flags()
 	flags.BoolVarP(&r.Yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.DryRun, "dry-run", false, "print the changes without making them")
-	flags.BoolVar(&r.Force, "force", false, "roll back despite a conflict, a changed volume mount or a missing snapshot")
+	flags.BoolVar(&r.force, "force", false, "roll back despite a conflict, a changed volume mount or a missing snapshot")
 	flags.BoolVar(&r.withData, "with-data", false, "also restore the volumes to their state at the end of that release")
-	flags.BoolVar(&r.RemoveOrphans, "remove-orphans", false, "delete the services that the release did not have")
+	flags.BoolVar(&r.removeOrphans, "remove-orphans", false, "delete the services that the release did not have")
 	r.dataFlags.addTo(command)
 	r.Wait.RegisterForRelease(command)
 	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
@@ -95,7 +97,7 @@ or --keep-secrets.`,
 }
 
 func (r *rollback) run(ctx context.Context, s *client.Session, name, release string) (err error) {
-	ask := func(host *client.Session) (rollbackChoice, error) { return chooseTarget(host, name, release) }
+	ask := func(host *client.Session) (rollbackChoice, error) { return r.chooseTarget(host, name, release) }
 	r.rollbackChoice, err = client.AgreeOn(s, "the releases of "+name, ask, rollbackChoice.conclusion)
 	if err != nil {
 		return err
@@ -105,52 +107,35 @@ func (r *rollback) run(ctx context.Context, s *client.Session, name, release str
 		return r.runWithData(ctx, s)
 	}
 
-	steps, err := r.plan(s)
+	goal := plan.Goal{Force: r.force}
+	goal.Workloads, err = r.definitions(s)
 	if err != nil {
 		return err
 	}
 
-	orphans := r.orphans()
-	if err := r.CheckPlan(s, steps, orphans); err != nil {
-		return err
-	}
-
-	hasChanges := r.describe(s.App, steps, orphans)
-	if !hasChanges && !r.history.IsInEffect(*r.target) {
-		return r.explainNoEffect(orphans)
-	}
-	if r.DryRun {
-		return nil
-	}
-	if hasChanges && !r.Yes {
-		if err := volumes.Confirm(s.App); err != nil {
-			return err
-		}
-	}
-	if !r.RemoveOrphans {
-		orphans = nil
-	}
-
-	d := &workloads.Deployment{Summary: fmt.Sprint("rollback to ", r.target.Number), RollbackTo: r.target.Number, Commit: r.target.Commit}
-	if err := d.Begin(ctx, s, steps, orphans); err != nil {
-		return err
+	if r.removeOrphans {
+		goal.Delete = r.orphans()
+	} else {
+		goal.Orphans = r.orphans()
 	}
 
 	// Each write expects the value that was shown, so a change during the question is a conflict.
-	if err := s.Atomically(func() error { return r.WriteAll(s.App, s, steps, orphans) }); err != nil {
-		return err
+	d := &deploy.Deployment{Flags: r.Flags, Summary: fmt.Sprint("rollback to ", r.target.Number), RollbackTo: r.target.Number}
+	d.Commit = r.target.Commit
+	d.Preview = func(c *deploy.Change) (mustAsk bool, err error) {
+		hasChanges := r.describe(s.App, c.Steps, r.orphans())
+		if !hasChanges && !r.history.IsInEffect(*r.target) {
+			return false, r.explainNoEffect(r.orphans())
+		}
+		return hasChanges, nil
 	}
-	if err := d.Record(s); err != nil {
-		return err
-	}
-
-	return d.Finish(ctx, s, r.Wait)
+	return d.Run(ctx, s, goal)
 }
 
 // runWithData returns the project to the target and to the data with which that ended.
 func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 	h, number := r.history, r.target.Number
-	names := h.VolumesOf(workloads.SpecsOf(*r.target))
+	names := h.VolumesOf(deploy.SpecsOf(*r.target))
 	if len(names) == 0 {
 		return exit.Errorf(exit.Failed, "release %d of %s has no replicated volumes\n"+
 			"  Roll back without --with-data.", number, h.Project)
@@ -170,7 +155,7 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 
 	restore, err := planWithSecrets(s, Restoration{
 		Project: h.Project, Summary: fmt.Sprint("rollback to ", number, " with data"), State: st,
-		release: r.target.ID, isRollback: true, dataFlags: r.dataFlags, AllowsGaps: r.Force,
+		release: r.target.ID, isRollback: true, dataFlags: r.dataFlags, AllowsGaps: r.force,
 	}, r.Yes, r.DryRun)
 	if err != nil {
 		return err
@@ -213,37 +198,71 @@ func (r *rollback) commandWith(flag string) string {
 	return "`" + cmdline.Format("colloid rollback %s %d", r.history.Project, r.target.Number) + " " + flag + "`"
 }
 
-func chooseTarget(s *client.Session, name, release string) (r rollbackChoice, err error) {
-	r.history, err = workloads.FindHistory(s, name)
+func (r *rollback) chooseTarget(s *client.Session, name, release string) (c rollbackChoice, err error) {
+	h, err := deploy.FindHistory(s, name)
 	if err != nil {
-		return r, err
+		return c, err
 	}
 
-	project := r.history.Project
-	if r.history.IsBeingRestored() {
-		return r, workloads.BeingRestoredError(project)
+	if h.IsBeingRestored() {
+		return c, deploy.BeingRestoredError(h.Project)
 	}
-	if project != client.NameOf(name) {
-		return r, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole\n  Use `%s`.",
-			name, cmdline.Format("colloid rollback %s", project))
+	if h.Project != client.NameOf(name) {
+		return c, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole\n  Use `%s`.",
+			name, cmdline.Format("colloid rollback %s", h.Project))
 	}
 
-	if release == "" {
-		r.target, err = r.history.LastGood()
-	} else {
-		r.target, err = r.history.Find(release)
+	c.history = h
+	switch {
+	case release != "":
+		c.target, err = h.Find(release)
+	case r.withData && rolledBackTo(h) != 0:
+		err = askForRelease(h)
+	default:
+		c.target, err = h.LastGood()
 	}
-	return r, err
+	return c, err
 }
 
-// plan compares the target with the cluster.
-func (r *rollback) plan(s *client.Session) ([]workloads.Step, error) {
-	var all []workloads.Desired
+// rolledBackTo returns the release to which a project has last returned, or 0 if its latest release is no rollback.
+func rolledBackTo(h *deploy.History) uint32 {
+	if len(h.Releases) == 0 {
+		return 0
+	}
+	return cmp.Or(h.Current, &h.Releases[0]).RollbackTo
+}
+
+// askForRelease returns the error for a rollback with data that follows another rollback. The operator may want the data that
+// belongs to the code which has just returned, or may want to go further back. A wrong guess would discard the writes of a
+// whole good release.
+func askForRelease(h *deploy.History) error {
+	command := func(number uint32) string {
+		return cmdline.Format("colloid rollback %s %d --with-data", h.Project, number)
+	}
+
+	current := rolledBackTo(h)
+	err := exit.Errorf(exit.Usage, "%s has already been rolled back to release %d, so --with-data needs the number of a release\n"+
+		"  To return to the data with which release %[2]d ended, run `%s`.", h.Project, current, command(current))
+
+	if other, _ := h.LastGood(); other != nil && other.Number != current {
+		return exit.WithLine(err, fmt.Sprintf("  To return to release %d and its data instead, run `%s`.", other.Number, command(other.Number)))
+	}
+	return err
+}
+
+// definitions returns the workloads that take the project to the target.
+func (r *rollback) definitions(s *client.Session) ([]plan.Desired, error) {
+	registers, err := s.ReadAll()
+	if err != nil {
+		return nil, err
+	}
+
+	var all []plan.Desired
 	var jobs []string
 	for _, revision := range r.target.Revisions {
 		old, err := workload.Decode(revision.Spec)
-		if err != nil || workloads.ProjectOf(revision.Key, old.Project) != r.history.Project {
-			return nil, workloads.Rejected(fmt.Sprintf("release %d has an invalid definition of %s", r.target.Number, revision.Key))
+		if err != nil || deploy.ProjectOf(revision.Key, old.Project) != r.history.Project {
+			return nil, exit.Rejected(fmt.Sprintf("release %d has an invalid definition of %s", r.target.Number, revision.Key))
 		}
 
 		// In a project, a job is a step of the deployment. One on its own is what the operator has named.
@@ -253,7 +272,7 @@ func (r *rollback) plan(s *client.Session) ([]workloads.Step, error) {
 			continue
 		}
 
-		d, err := r.prepare(s, revision, old)
+		d, err := r.prepare(s, registers, revision, old)
 		if err != nil {
 			return nil, err
 		}
@@ -268,15 +287,8 @@ func (r *rollback) plan(s *client.Session) ([]workloads.Step, error) {
 	wouldWait := func(dependency workload.Dependency) bool {
 		return slices.Contains(jobs, dependency.Name) && !r.history.HasEnded(workload.Key(workload.KindJob, dependency.Name))
 	}
-	for i := range all {
-		d := &all[i]
+	for _, d := range all {
 		d.Spec.DependsOn = slices.DeleteFunc(d.Spec.DependsOn, wouldWait)
-
-		var err error
-		d.Encoded, err = workload.Encode(d.Spec)
-		if err != nil {
-			return nil, workloads.Rejected(client.NameOf(d.Key) + ": " + err.Error())
-		}
 	}
 
 	if len(jobs) > 0 {
@@ -291,29 +303,25 @@ func (r *rollback) plan(s *client.Session) ([]workloads.Step, error) {
 		}
 	}
 
-	return workloads.Plan(s, all)
+	return all, nil
 }
 
 // prepare returns the workload that takes the place of a revision.
-func (r *rollback) prepare(s *client.Session, revision api.Revision, old *workload.Spec) (workloads.Desired, error) {
-	d := workloads.Desired{Key: revision.Key, Spec: old, Place: fmt.Sprint("release ", r.target.Number), IsInspected: true, IsEdit: true}
-	if err := s.CheckWasSigned(revision.Key, revision.Spec, revision.Statement); err != nil {
+func (r *rollback) prepare(s *client.Session, registers *client.Registers, revision api.Revision, old *workload.Spec) (plan.Desired, error) {
+	d := plan.Desired{Key: revision.Key, Spec: old, Place: fmt.Sprint("release ", r.target.Number), IsInspected: true, Origin: plan.FromCluster}
+	if err := registers.CheckWasSigned(revision.Key, revision.Spec, revision.Statement); err != nil {
 		return d, err
 	}
 
-	if key := r.history.PresentKey(d.Key); key != d.Key && key != "" {
-		d.Replaces = key
-		d.FromCompose = true // only such a service changes its kind
-	}
-
-	present, _, err := workloads.StoredSpec(s, cmp.Or(d.Replaces, d.Key))
-	if err != nil {
-		return d, err
+	var present *workload.Spec
+	presentKey := cmp.Or(r.history.PresentKey(d.Key), d.Key)
+	if specs := client.SpecsIn(registers.Get(presentKey)); len(specs) > 0 {
+		present = specs[0]
 	}
 
 	switch {
 	case present == nil:
-	case d.Replaces == "":
+	case presentKey == d.Key:
 		d.Spec = workload.RolledBack(old, present)
 	case present.Replicas == 0:
 		// Each replica has volumes of its own, so their number does not carry over to another kind. Being stopped does.
@@ -331,7 +339,7 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 		return d, s.Explain(d.Key, err)
 	}
 	if _, err := workload.Join(d.Spec, kept.Launch); err != nil {
-		return d, workloads.Rejected(client.NameOf(d.Key) + ": " + err.Error())
+		return d, exit.Rejected(client.NameOf(d.Key) + ": " + err.Error())
 	}
 
 	d.Launch = kept.Launch
@@ -354,6 +362,10 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 
 // keepSecrets has the hosts combine old files with present secrets. Only they know the content, so two must agree.
 func keepSecrets(s *client.Session, request api.KeepSecrets) (api.KeptSecrets, error) {
+	if request.Old == [32]byte{} && request.Present == [32]byte{} {
+		return api.KeptSecrets{}, nil
+	}
+
 	payload, _ := json.Marshal(request) // it has only a string and bytes
 	return client.Agree(s, "the secrets of "+client.NameOf(request.Key), func(host *client.Session) (kept api.KeptSecrets, err error) {
 		err = host.Call(api.CodeKeepSecrets, payload, &kept)
@@ -375,20 +387,20 @@ func (r *rollback) orphans() []string {
 }
 
 // describe prints the difference, and reports whether there is any.
-func (r *rollback) describe(a *client.App, steps []workloads.Step, orphans []string) (hasChanges bool) {
+func (r *rollback) describe(a *client.App, steps []*plan.Step, orphans []string) (hasChanges bool) {
 	a.Data("%s returns to release %d from %s (%s):", r.history.Project, r.target.Number, formatTime(r.target.Time), r.target.Outcome)
 
 	for _, st := range steps {
-		hasChanges = hasChanges || st.ApplyResult != workloads.Unchanged
-		st.Changes = slices.Concat(st.Changes, r.sealed[st.Key])
-		if len(st.Changes) > 0 {
+		hasChanges = hasChanges || st.Result != plan.Unchanged
+		changes := slices.Concat(st.Changes, r.sealed[st.Key])
+		if len(changes) > 0 {
 			a.Data("%s", client.NameOf(st.Key))
-			workloads.PrintChanges(a, st)
+			deploy.PrintChanges(a, changes)
 		}
 	}
 
 	for _, key := range orphans {
-		if r.RemoveOrphans {
+		if r.removeOrphans {
 			hasChanges = true
 			a.Data("%s is deleted, but not its volumes", client.NameOf(key))
 		} else {
@@ -396,7 +408,6 @@ func (r *rollback) describe(a *client.App, steps []workloads.Step, orphans []str
 		}
 	}
 
-	workloads.WarnOfRemovedVolumes(a, steps)
 	a.Data("No data is restored or deleted: volumes stay as they are now.")
 	return hasChanges
 }

@@ -69,10 +69,11 @@ func TestRollbackNeitherRunsNorAwaitsAMigration(t *testing.T) {
 func TestRollbackSignsNoPlantedRevision(t *testing.T) {
 	d := clitest.New(t)
 	d.ReleaseWeb("old", "ok")
+	d.ReleaseWeb("previous", "ok") // the newest statement vouches for this one
 	d.ReleaseWeb("new", "ok")
 
 	clear(d.Store.History) // so that only the release's own statement vouches for the revision
-	revision := &d.Releases[1].Revisions[0]
+	revision := &d.Releases[2].Revisions[0]
 	for _, test := range []struct {
 		signer string
 		signed []byte
@@ -84,7 +85,7 @@ func TestRollbackSignsNoPlantedRevision(t *testing.T) {
 		{"attacker", revision.Spec, exit.Failed},
 	} {
 		revision.Statement = trusttest.Sign(d.Store, test.signer, revision.Key, test.signed).Encode()
-		d.Run("", "rollback", "web", "--dry-run").ExpectError(t, test.exit)
+		d.Run("", "rollback", "web", "1", "--dry-run").ExpectError(t, test.exit)
 	}
 }
 

@@ -78,7 +78,7 @@ func TestARestoreUsesOneRoundOrWarns(t *testing.T) {
 
 		for n := range time.Duration(count) {
 			limit := start.Add(n*every + time.Duration(random.Int64N(int64(6*time.Second))))
-			r := &Restore{plan: &plan{}, state: p.snapshots.At(limit)}
+			r := &Restore{plan: &restorePlan{}, state: p.snapshots.At(limit)}
 			for name := range r.state.Volumes {
 				r.plan.Volumes = append(r.plan.Volumes, VolumeChange{Name: name})
 			}

@@ -6,7 +6,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/workloads"
+	"colloid.net/cli/plan"
 	"colloid.net/ipc/api"
 )
 
@@ -54,7 +54,7 @@ func findShortage(status *api.Status, sizes map[string]uint64) (problem string, 
 	replicas := 1
 	for name, bytes := range sizes {
 		neededMiB += bytes>>20 + overheadMiB
-		original := workloads.FindVolume(status, name)
+		original := plan.FindVolume(status, name)
 		if original == nil {
 			continue
 		}

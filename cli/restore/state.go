@@ -7,9 +7,10 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -62,7 +63,7 @@ func ParseAt(text string, now time.Time) (time.Time, error) {
 }
 
 // releaseIn returns the release that was running in the state, or nil if that is unknown or no longer retained.
-func (st State) releaseIn(h *workloads.History) *api.Release {
+func (st State) releaseIn(h *deploy.History) *api.Release {
 	for i, release := range h.Releases {
 		var wasRunning bool
 		switch {
@@ -186,7 +187,7 @@ func ProjectVolumes(s *client.Session, project string) (names []string, err erro
 			return nil, err
 		}
 
-		h, err := workloads.ReadHistory(host, status, project)
+		h, err := deploy.ReadHistory(host, status, project)
 		if err != nil {
 			return nil, err
 		}
@@ -195,12 +196,12 @@ func ProjectVolumes(s *client.Session, project string) (names []string, err erro
 }
 
 // dataOf returns the time of the data with which a release can return, or zero. Two hosts must store all of it.
-func (all Snapshots) dataOf(h *workloads.History, release api.Release) time.Time {
+func (all Snapshots) dataOf(h *deploy.History, release api.Release) time.Time {
 	st := all.newest(func(volume string, s *volumes.Snapshot) bool {
-		return isEndOf(release, s) && s.IsReplicated(workloads.FindVolume(h.Status, volume))
+		return isEndOf(release, s) && s.IsReplicated(plan.FindVolume(h.Status, volume))
 	})
 
-	names := h.VolumesOf(workloads.SpecsOf(release))
+	names := h.VolumesOf(deploy.SpecsOf(release))
 	isMissing := func(name string) bool {
 		_, slot := workload.SplitVolumeGroup(name)
 		_, isCovered := st.Volumes[name]

@@ -8,8 +8,8 @@ import (
 	"maps"
 	"slices"
 
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/volumes"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 )
 
@@ -25,8 +25,8 @@ import (
 // is in the plan and in the specs, so any operator can continue in either direction. Data changes only while every workload
 // is in RestoreReplacing, and never once one has been released.
 
-// plan is all that is needed to finish the restore of one project, or to go back.
-type plan struct {
+// restorePlan is all that is needed to finish the restore of one project, or to go back.
+type restorePlan struct {
 	Project string `json:"project"`
 	ID      uint64 `json:"id"`
 	From    string `json:"from,omitempty"` // see workload.Restore
@@ -68,14 +68,14 @@ type VolumeChange struct {
 }
 
 // keys returns those of all workloads that the restore may write.
-func (p *plan) keys() []string {
+func (p *restorePlan) keys() []string {
 	keys := slices.Concat(slices.Collect(maps.Keys(p.Previous)), slices.Collect(maps.Keys(p.Target)), p.OneOff)
 	slices.Sort(keys)
 	return slices.Compact(keys)
 }
 
 // revisions returns the specs that are to run once the data is in a phase.
-func (p *plan) revisions(outcome workload.RestorePhase) (map[string]*workload.Spec, error) {
+func (p *restorePlan) revisions(outcome workload.RestorePhase) (map[string]*workload.Spec, error) {
 	encoded := p.Target
 	if outcome == workload.RestoreUndone {
 		encoded = p.Previous
@@ -99,19 +99,19 @@ func (p *plan) revisions(outcome workload.RestorePhase) (map[string]*workload.Sp
 type restoreCluster interface {
 	// read returns the values of each key that has any.
 	read(keys []string) (map[string][]*workload.Spec, error)
-	// write makes changes in order. It fails if a key has changed since it was last read.
+	// write changes keys of the last read, the deletions first. It fails if a key has changed since then.
 	write(changes []write) error
 	awaitExit(ctx context.Context, keys []string) error
 	// awaitPlacement waits for a limited time until the workloads have the room that they reserve.
 	awaitPlacement(ctx context.Context, keys []string)
 
-	save(ctx context.Context, p *plan, v VolumeChange) error
+	save(ctx context.Context, p *restorePlan, v VolumeChange) error
 	// saveOthers only warns if it fails.
-	saveOthers(ctx context.Context, p *plan)
+	saveOthers(ctx context.Context, p *restorePlan)
 	// findSaved returns false if save has not succeeded for the volume, whose data has then not been replaced.
-	findSaved(ctx context.Context, p *plan, v VolumeChange) (volumes.Source, bool, error)
+	findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error)
 	// replace calls check at the last moment before the data changes.
-	replace(ctx context.Context, p *plan, v VolumeChange, check func() error) error
+	replace(ctx context.Context, p *restorePlan, v VolumeChange, check func() error) error
 }
 
 // write sets a workload, or deletes it if spec is nil.
@@ -129,7 +129,7 @@ var (
 // procedure is one command's work on the plans that share an ID.
 type procedure struct {
 	cluster restoreCluster
-	plans   []*plan
+	plans   []*restorePlan
 	outcome workload.RestorePhase // RestoreDone or RestoreUndone
 	run     uint32
 	results results
@@ -137,8 +137,8 @@ type procedure struct {
 
 // execute takes the plans from wherever they are to the outcome. A project that fails stays at that step.
 func (r *procedure) execute(ctx context.Context) {
-	hasData := map[*plan]bool{}
-	r.results.each(r.plans, func(p *plan) error {
+	hasData := map[*restorePlan]bool{}
+	r.results.each(r.plans, func(p *restorePlan) error {
 		specs, err := r.read(p)
 		if err == nil {
 			hasData[p], err = r.hasData(p, specs)
@@ -146,12 +146,12 @@ func (r *procedure) execute(ctx context.Context) {
 		return err
 	})
 
-	r.takeSteps(ctx, func(p *plan) bool { return !hasData[p] }, r.hold, r.awaitExit, r.save, r.replace)
-	r.takeSteps(ctx, func(p *plan) bool { return !p.StartsLast }, r.writeRevisions, r.release)
+	r.takeSteps(ctx, func(p *restorePlan) bool { return !hasData[p] }, r.hold, r.awaitExit, r.save, r.replace)
+	r.takeSteps(ctx, func(p *restorePlan) bool { return !p.StartsLast }, r.writeRevisions, r.release)
 
 	// A revision reserves its room as soon as it is written, and is never stopped to make room for another. A project that had
 	// been waiting for room could therefore keep one that had been running from coming back.
-	startsLast := func(p *plan) bool { return p.StartsLast }
+	startsLast := func(p *restorePlan) bool { return p.StartsLast }
 	var started []string
 	for _, p := range slices.DeleteFunc(r.results.remaining(r.plans), startsLast) {
 		started = append(started, p.keys()...)
@@ -165,9 +165,9 @@ func (r *procedure) execute(ctx context.Context) {
 
 // takeSteps takes steps for the selected plans. Projects may share volumes or call each other, so none of them takes a step
 // before all have tried the previous one.
-func (r *procedure) takeSteps(ctx context.Context, isSelected func(*plan) bool, steps ...func(context.Context, *plan) error) {
+func (r *procedure) takeSteps(ctx context.Context, isSelected func(*restorePlan) bool, steps ...func(context.Context, *restorePlan) error) {
 	for _, step := range steps {
-		r.results.each(r.plans, func(p *plan) error {
+		r.results.each(r.plans, func(p *restorePlan) error {
 			if !isSelected(p) {
 				return nil
 			}
@@ -181,7 +181,7 @@ func (r *procedure) takeSteps(ctx context.Context, isSelected func(*plan) bool, 
 
 // read returns the spec of each of a plan's workloads that exists. Of conflicting values it returns the one that the
 // restore has taken furthest, because the others come from cells that had missed its later steps.
-func (r *procedure) read(p *plan) (map[string]*workload.Spec, error) {
+func (r *procedure) read(p *restorePlan) (map[string]*workload.Spec, error) {
 	stored, err := r.cluster.read(p.keys())
 	if err != nil {
 		return nil, err
@@ -210,12 +210,12 @@ func (r *procedure) read(p *plan) (map[string]*workload.Spec, error) {
 	return specs, nil
 }
 
-func (p *plan) isReleased(spec *workload.Spec) bool {
+func (p *restorePlan) isReleased(spec *workload.Spec) bool {
 	return spec.RestoreID == p.ID && !spec.IsBeingRestored()
 }
 
 // hasData reports whether an earlier run has completed step 3 for the outcome.
-func (r *procedure) hasData(p *plan, specs map[string]*workload.Spec) (bool, error) {
+func (r *procedure) hasData(p *restorePlan, specs map[string]*workload.Spec) (bool, error) {
 	var isReached, isOpposed, hasReleased bool
 	for _, spec := range specs {
 		phase := spec.Restore.Phase
@@ -238,7 +238,7 @@ func (r *procedure) hasData(p *plan, specs map[string]*workload.Spec) (bool, err
 }
 
 // held returns a spec as this run holds it in a phase.
-func (r *procedure) held(p *plan, spec *workload.Spec, phase workload.RestorePhase) *workload.Spec {
+func (r *procedure) held(p *restorePlan, spec *workload.Spec, phase workload.RestorePhase) *workload.Spec {
 	held := *spec
 	held.RestoreID = p.ID
 	held.Restore = workload.Restore{Phase: phase, Run: r.run, Plan: p.digest, From: p.From}
@@ -246,7 +246,7 @@ func (r *procedure) held(p *plan, spec *workload.Spec, phase workload.RestorePha
 }
 
 // hold stops the project, and takes it over from any other run.
-func (r *procedure) hold(_ context.Context, p *plan) error {
+func (r *procedure) hold(_ context.Context, p *restorePlan) error {
 	specs, err := r.read(p)
 	if err != nil {
 		return err
@@ -281,13 +281,13 @@ func (r *procedure) hold(_ context.Context, p *plan) error {
 }
 
 // lacksUndo reports whether the present data of one of a workload's volumes is not saved.
-func (p *plan) lacksUndo(key string, spec *workload.Spec) bool {
+func (p *restorePlan) lacksUndo(key string, spec *workload.Spec) bool {
 	return slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return v.NoUndo && spec.IsVolumeGroup(key, v.Name) })
 }
 
 // mayHaveDiscarded reports whether the replacement of a volume that has no undo may have begun. The volume's snapshots do not show
 // that while a rollback is in progress, or if the disks are full.
-func (p *plan) mayHaveDiscarded(specs map[string]*workload.Spec) bool {
+func (p *restorePlan) mayHaveDiscarded(specs map[string]*workload.Spec) bool {
 	for key, spec := range specs {
 		hasBegun := spec.Restore.Snapshot != [32]byte{} || spec.Restore.Phase == workload.RestoreDone
 		if hasBegun && p.lacksUndo(key, spec) {
@@ -299,7 +299,7 @@ func (p *plan) mayHaveDiscarded(specs map[string]*workload.Spec) bool {
 
 // volumeCreators returns versions of the workloads that make the cluster create their new volumes, and that hold those which
 // no present workload uses.
-func (p *plan) volumeCreators() (map[string]*workload.Spec, error) {
+func (p *restorePlan) volumeCreators() (map[string]*workload.Spec, error) {
 	present, err := p.revisions(workload.RestoreUndone)
 	if err != nil {
 		return nil, err
@@ -309,7 +309,7 @@ func (p *plan) volumeCreators() (map[string]*workload.Spec, error) {
 	for key, spec := range specs {
 		var slots uint16
 		for _, v := range p.Volumes {
-			lacksUser := v.IsNew || len(workloads.DirectoriesOf(present, v.Name)) == 0
+			lacksUser := v.IsNew || len(deploy.DirectoriesOf(present, v.Name)) == 0
 			if _, slot := workload.SplitVolumeGroup(v.Name); lacksUser && spec.IsVolumeGroup(key, v.Name) {
 				slots = max(slots, slot+1)
 			}
@@ -321,8 +321,7 @@ func (p *plan) volumeCreators() (map[string]*workload.Spec, error) {
 		}
 
 		// Stopped workloads and scheduled jobs would not ask for their volumes.
-		spec.Replicas = max(spec.Replicas, slots)
-		spec.StoppedReplicas = 0
+		spec.SetReplicas(max(spec.Replicas, slots), spec.EveryCell)
 		spec.Schedule = ""
 		spec.TimeZone = ""
 	}
@@ -331,7 +330,7 @@ func (p *plan) volumeCreators() (map[string]*workload.Spec, error) {
 }
 
 // checkInCharge returns the project's specs, unless another run has taken over or released any of them.
-func (r *procedure) checkInCharge(p *plan) (map[string]*workload.Spec, error) {
+func (r *procedure) checkInCharge(p *restorePlan) (map[string]*workload.Spec, error) {
 	specs, err := r.read(p)
 	if err == nil && !r.holdsAll(specs) {
 		err = errTakenOver
@@ -348,7 +347,7 @@ func (r *procedure) holdsAll(specs map[string]*workload.Spec) bool {
 	return true
 }
 
-func (r *procedure) awaitExit(ctx context.Context, p *plan) error {
+func (r *procedure) awaitExit(ctx context.Context, p *restorePlan) error {
 	specs, err := r.checkInCharge(p)
 	if err != nil {
 		return err
@@ -357,7 +356,7 @@ func (r *procedure) awaitExit(ctx context.Context, p *plan) error {
 }
 
 // save precedes the first replacement for all volumes, so that a lack of room shows while nothing has changed.
-func (r *procedure) save(ctx context.Context, p *plan) error {
+func (r *procedure) save(ctx context.Context, p *restorePlan) error {
 	if r.outcome == workload.RestoreUndone {
 		return nil
 	}
@@ -375,7 +374,7 @@ func (r *procedure) save(ctx context.Context, p *plan) error {
 	return nil
 }
 
-func (r *procedure) replace(ctx context.Context, p *plan) error {
+func (r *procedure) replace(ctx context.Context, p *restorePlan) error {
 	check := func() error {
 		_, err := r.checkInCharge(p)
 		return err
@@ -410,7 +409,7 @@ func (r *procedure) replace(ctx context.Context, p *plan) error {
 
 // nameSource writes a volume's source into the holds of its workloads. A hold permits no other change of data, and it
 // permits this one only now that the present data is saved. A backup needs an admin's signature anyway.
-func (r *procedure) nameSource(p *plan, v VolumeChange) error {
+func (r *procedure) nameSource(p *restorePlan, v VolumeChange) error {
 	specs, err := r.checkInCharge(p)
 	if err != nil || v.Source.Snapshot == "" {
 		return err
@@ -430,7 +429,7 @@ func (r *procedure) nameSource(p *plan, v VolumeChange) error {
 	return r.cluster.write(changes)
 }
 
-func (r *procedure) writeRevisions(_ context.Context, p *plan) error {
+func (r *procedure) writeRevisions(_ context.Context, p *restorePlan) error {
 	stored, err := r.read(p)
 	if err != nil {
 		return err
@@ -465,7 +464,7 @@ func (r *procedure) writeRevisions(_ context.Context, p *plan) error {
 	return r.cluster.write(append(deletions, changes...))
 }
 
-func (r *procedure) release(_ context.Context, p *plan) error {
+func (r *procedure) release(_ context.Context, p *restorePlan) error {
 	specs, err := r.read(p)
 	if err != nil {
 		return err

@@ -31,7 +31,7 @@ type modelCluster struct {
 	atReplace func() // runs once, before the next replacement is checked
 }
 
-func newModel(t *testing.T) (*modelCluster, *plan) {
+func newModel(t *testing.T) (*modelCluster, *restorePlan) {
 	specs := func(text string) (map[string]*workload.Spec, map[string][]byte) {
 		blocks, err := workload.Parse("test", []byte(text))
 		if err != nil {
@@ -58,7 +58,7 @@ func newModel(t *testing.T) (*modelCluster, *plan) {
 	}
 
 	old := volumes.Source{Snapshot: "/old"}
-	return c, &plan{Project: "shop", ID: 7, Previous: previous, Target: target,
+	return c, &restorePlan{Project: "shop", ID: 7, Previous: previous, Target: target,
 		Volumes: []VolumeChange{{Name: "db-0", Source: old}, {Name: "files-0", Source: old}, {Name: "wiki-0", Source: old, IsNew: true}}}
 }
 
@@ -128,7 +128,7 @@ func (c *modelCluster) awaitPlacement(context.Context, []string) {
 	c.placedFirst = slices.Sorted(maps.Keys(c.running))
 }
 
-func (c *modelCluster) save(_ context.Context, _ *plan, v VolumeChange) error {
+func (c *modelCluster) save(_ context.Context, _ *restorePlan, v VolumeChange) error {
 	if err := c.step(); err != nil {
 		return err
 	}
@@ -141,13 +141,13 @@ func (c *modelCluster) save(_ context.Context, _ *plan, v VolumeChange) error {
 	return nil
 }
 
-func (c *modelCluster) saveOthers(context.Context, *plan) {}
+func (c *modelCluster) saveOthers(context.Context, *restorePlan) {}
 
-func (c *modelCluster) findSaved(_ context.Context, _ *plan, v VolumeChange) (volumes.Source, bool, error) {
+func (c *modelCluster) findSaved(_ context.Context, _ *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
 	return volumes.Source{Snapshot: c.saved[v.Name]}, c.saved[v.Name] != "", nil
 }
 
-func (c *modelCluster) replace(_ context.Context, _ *plan, v VolumeChange, check func() error) error {
+func (c *modelCluster) replace(_ context.Context, _ *restorePlan, v VolumeChange, check func() error) error {
 	if interfere := c.atReplace; interfere != nil {
 		c.atReplace = nil
 		interfere()
@@ -167,14 +167,14 @@ func (c *modelCluster) replace(_ context.Context, _ *plan, v VolumeChange, check
 }
 
 // run plays a command that is killed after some steps, or never if that number is negative.
-func (c *modelCluster) run(p *plan, outcome workload.RestorePhase, steps int) error {
+func (c *modelCluster) run(p *restorePlan, outcome workload.RestorePhase, steps int) error {
 	c.steps = steps
 	var run uint32
 	for _, spec := range c.specs {
 		run = max(run, spec.Restore.Run+1)
 	}
 
-	r := &procedure{cluster: c, plans: []*plan{p}, outcome: outcome, run: run, results: results{}}
+	r := &procedure{cluster: c, plans: []*restorePlan{p}, outcome: outcome, run: run, results: results{}}
 	r.execute(c.t.Context())
 	return r.results.err()
 }
@@ -254,9 +254,9 @@ func TestAProjectFailsAloneUnlessItRestoresASharedVolume(t *testing.T) {
 	for volume, isShared := range map[string]bool{"preview-0": false, "wiki-0": true} {
 		c, shop := newModel(t)
 		c.steps = -1
-		preview := &plan{Project: "preview", Target: map[string][]byte{"spread.preview": {0}}, Volumes: []VolumeChange{{Name: volume}}}
+		preview := &restorePlan{Project: "preview", Target: map[string][]byte{"spread.preview": {0}}, Volumes: []VolumeChange{{Name: volume}}}
 
-		r := &procedure{cluster: c, plans: []*plan{preview, shop}, outcome: workload.RestoreDone, results: results{}}
+		r := &procedure{cluster: c, plans: []*restorePlan{preview, shop}, outcome: workload.RestoreDone, results: results{}}
 		r.execute(t.Context())
 
 		err := r.results.err()
@@ -269,9 +269,9 @@ func TestAProjectFailsAloneUnlessItRestoresASharedVolume(t *testing.T) {
 func TestAProjectThatLackedRoomStartsLast(t *testing.T) {
 	c, shop := newModel(t)
 	c.steps = -1
-	preview := &plan{Project: "preview", ID: shop.ID, StartsLast: true, Target: map[string][]byte{"spread.preview": shop.Target["spread.web"]}}
+	preview := &restorePlan{Project: "preview", ID: shop.ID, StartsLast: true, Target: map[string][]byte{"spread.preview": shop.Target["spread.web"]}}
 
-	r := &procedure{cluster: c, plans: []*plan{preview, shop}, outcome: workload.RestoreDone, results: results{}}
+	r := &procedure{cluster: c, plans: []*restorePlan{preview, shop}, outcome: workload.RestoreDone, results: results{}}
 	r.execute(t.Context())
 
 	want := slices.Sorted(maps.Keys(shop.Target))

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -36,7 +37,7 @@ func (c *volumeClient) borrow() (release func(), err error) {
 		}
 
 		// A new cluster may lack the labels or the host policy that the workload needs.
-		reason := (&Fill{Workloads: c.Workloads}).whyUnused(c.status)
+		reason := (&Fill{Use: plan.Use{Workloads: c.Workloads}}).whyUnused(c.status)
 		if !c.Serving && reason != reported && time.Since(began) > quietWait {
 			reported = reason
 			c.app.Talk("waiting for a host to serve volume %s%s", c.Name, reason)

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -23,16 +24,9 @@ import (
 // Fill is a volume whose first content is a directory or a file.
 type Fill struct {
 	workload.Fill
-	Import    Import   // applies if IsOnHost
-	Group     string   // as "colloid volumes" names it
-	Workloads []string // the keys of those that mount it
-
-	IsNew     bool // no workload has mounted the volume so far
-	MayExist  bool // its group is left from deleted workloads
-	IsWritten bool // a workload mounts it for writing
-	IsAwaited bool // its workloads do not start without its data
-	IsRestore bool // only an import may provide that data
-	IsUsed    bool // a workload is about to use it, so that its group will be opened
+	Import Import // applies if IsOnHost
+	Group  string // as "colloid volumes" names it
+	plan.Use
 
 	tree *localTree
 	err  error // from Scan

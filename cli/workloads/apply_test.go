@@ -20,7 +20,8 @@ func TestBinaryIsHashedOnce(t *testing.T) {
 
 	a, want := &client.App{Local: true}, sha256.Sum256([]byte("first"))
 	for range 2 {
-		d := Desired{Key: "spread.web", files: new(filetree.Project), Spec: &workload.Spec{Runtime: workload.RuntimeProcess, Image: program}}
+		d := draft{files: new(filetree.Project)}
+		d.Spec = &workload.Spec{Runtime: workload.RuntimeProcess, Image: program}
 		if err := fillDigest(a, &d, true); err != nil || d.Spec.ImageDigest != want {
 			t.Fatalf("%v, digest %x", err, d.Spec.ImageDigest)
 		}

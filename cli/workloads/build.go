@@ -13,7 +13,7 @@ import (
 )
 
 // buildImages builds and pushes the images of a project's services that have a build section, and pins their workloads.
-func buildImages(ctx context.Context, a *client.App, builderName string, project *compose.Project, all []Desired) error {
+func buildImages(ctx context.Context, a *client.App, builderName string, project *compose.Project, all []draft) error {
 	architecture, err := cellArchitecture(a)
 	if err != nil {
 		return err
@@ -21,12 +21,12 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 
 	builds, err := project.Builds("linux/" + architecture)
 	if err != nil {
-		return Rejected(err.Error())
+		return exit.Rejected(err.Error())
 	}
 
 	// Only some of the services may have been selected.
 	builds = slices.DeleteFunc(builds, func(build compose.Build) bool {
-		return !slices.ContainsFunc(all, func(d Desired) bool { return d.Spec.Image == build.Image })
+		return !slices.ContainsFunc(all, func(d draft) bool { return d.Spec.Image == build.Image })
 	})
 	if len(builds) == 0 {
 		a.Talk("no service has a build section")
@@ -40,7 +40,7 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 
 	b, err := builder.FirstWorking(ctx, candidates)
 	if err != nil {
-		return Rejected(err.Error())
+		return exit.Rejected(err.Error())
 	}
 
 	for _, build := range builds {
@@ -59,7 +59,7 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 		for i := range all {
 			if d := &all[i]; d.Spec.Image == build.Image {
 				if err := d.pin(pushed); err != nil {
-					return Rejected(client.NameOf(d.Key) + ": " + err.Error())
+					return exit.Rejected(d.Name() + ": " + err.Error())
 				}
 			}
 		}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -14,7 +13,9 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -45,9 +46,17 @@ contains the values of variables, including secrets that come from the environme
 			}
 
 			_, text, err := convertProject(a, files, project, nil)
-			printNotes(a, project, err)
+			if err != nil {
+				return err
+			}
+
+			var notes []string
+			for _, note := range project.Notes {
+				notes = append(notes, note.Text)
+			}
+			a.TalkGrouped(notes)
 			fmt.Fprint(a.Output, text)
-			return err
+			return nil
 		},
 	}
 
@@ -95,15 +104,10 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 
 	project, err := compose.Open(options)
 	if err != nil {
-		return nil, Rejected(err.Error())
+		return nil, exit.Rejected(err.Error())
 	}
 
 	return project, nil
-}
-
-// Rejected returns the failure for invalid input that was found before any write.
-func Rejected(problems ...string) error {
-	return &exit.Error{Code: exit.Usage, Lines: append(problems, "nothing was written")}
 }
 
 func convertProject(a *client.App, f fileFlags, p *compose.Project, groups map[string]string) ([]workload.Block, string, error) {
@@ -118,21 +122,13 @@ func convertProject(a *client.App, f fileFlags, p *compose.Project, groups map[s
 	}
 
 	if err != nil {
-		return nil, "", Rejected(err.Error())
+		return nil, "", exit.Rejected(err.Error())
 	}
 	if problems := unusedVariables(variables, p.Used, f.files); len(problems) > 0 {
-		return nil, "", Rejected(problems...)
+		return nil, "", exit.Rejected(problems...)
 	}
 
 	return blocks, text, nil
-}
-
-// printNotes says how the mounts of a project are treated, unless its conversion has failed.
-func printNotes(a *client.App, p *compose.Project, failure error) {
-	if failure != nil {
-		return
-	}
-	a.TalkGrouped(p.Notes)
 }
 
 // projectVolumes says where the data of a project's volumes is.
@@ -141,100 +137,112 @@ type projectVolumes struct {
 	unread []string          // see findUnmountedVolumes
 }
 
-// projectBlocks converts a project so that it finds its existing volumes. It also returns the cluster's workloads.
-func projectBlocks(a *client.App, f fileFlags, p *compose.Project) ([]workload.Block, map[string]*workload.Spec, error) {
-	var specs map[string]*workload.Spec
-	var found projectVolumes
-	err := a.With(func(s *client.Session) (err error) {
-		specs, err = StoredSpecs(s)
+// placedProject is a Compose project that has been converted so that it finds its existing volumes.
+type placedProject struct {
+	*compose.Project
+	projectVolumes
+	blocks []workload.Block
+	stored map[string]*workload.Spec // the cluster's workloads, by key
+}
+
+func placeProject(a *client.App, f fileFlags, project *compose.Project) (*placedProject, error) {
+	p := &placedProject{Project: project}
+	err := a.With(func(s *client.Session) error {
+		registers, err := s.ReadAll()
 		if err != nil {
 			return err
 		}
 
-		found, err = client.Agree(s, "the volumes of "+p.Name, func(host *client.Session) (projectVolumes, error) {
+		p.stored = registers.Specs()
+		p.projectVolumes, err = client.Agree(s, "the volumes of "+p.Name, func(host *client.Session) (projectVolumes, error) {
 			status, err := host.Status(false)
 			if err != nil {
 				return projectVolumes{}, err
 			}
 
-			groups := volumeGroups(status, specs)
-			return projectVolumes{groups, findUnmountedVolumes(host, status, p, groups)}, nil
+			groups := volumeGroups(status, p.stored)
+			return projectVolumes{groups, findUnmountedVolumes(host, status, project, groups)}, nil
 		})
 		return err
 	})
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
-	blocks, _, err := convertProject(a, f, p, found.groups)
-	if err == nil && !f.force {
-		err = checkNewGroups(blocks, specs, found.groups, found.unread)
-	}
-
-	return blocks, specs, err
+	p.blocks, _, err = convertProject(a, f, project, p.groups)
+	return p, err
 }
 
-// checkNewGroups refuses to create a group while its data may be in one that could not be read and that no workload uses.
-func checkNewGroups(blocks []workload.Block, specs map[string]*workload.Spec, groups map[string]string, unread []string) error {
-	known := slices.Collect(maps.Values(groups))
-	for key, spec := range specs {
-		unread = slices.DeleteFunc(unread, func(group string) bool { return len(spec.Volumes) > 0 && spec.GroupName(key) == group })
+// unreadFor returns the value of plan.Desired.UnreadGroups for a service.
+func (v projectVolumes) unreadFor(spec *workload.Spec) []string {
+	if len(spec.Volumes) == 0 || slices.Contains(slices.Collect(maps.Values(v.groups)), spec.Group) {
+		return nil
 	}
-
-	for _, block := range blocks {
-		isNew := len(block.Spec.Volumes) > 0 && !slices.Contains(known, block.Spec.Group)
-		if isNew && len(unread) > 0 {
-			return Rejected(fmt.Sprintf("%s would start on a new volume, but its data may be in an unused group of the project: %s\n"+
-				"  To continue with that data, add `x-colloid: {group: %s}` to the service. To start empty, use `apply --force`.",
-				client.NameOf(block.Key()), strings.Join(unread, ", "), unread[0]))
-		}
-	}
-
-	return nil
+	return v.unread
 }
 
-// prepareProject returns a project's workloads, and the keys of those whose service was removed from it.
-func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []Desired, orphans []string, err error) {
-	blocks, specs, err := projectBlocks(a, f, p)
-	printNotes(a, p, err)
+// orphans returns the keys of the workloads whose service was removed from the project.
+func (p *placedProject) orphans() []string {
+	return slices.DeleteFunc(keysOfProject(p.stored, p.Name), func(key string) bool { return p.Defines(client.NameOf(key)) })
+}
+
+// prepareProject returns the selected services of a project, and its orphans.
+func prepareProject(a *client.App, f fileFlags, project *compose.Project) (all []draft, orphans []string, err error) {
+	p, err := placeProject(a, f, project)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	blocks, err = selectServices(p, blocks, f.compose.Services)
+	blocks, err := selectServices(project, p.blocks, f.compose.Services)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	for _, block := range blocks {
-		if old := specs[block.Key()]; old != nil && old.Project != p.Name {
-			return nil, nil, Rejected(client.NameOf(block.Key()) + " exists outside this project\n" +
-				"  Delete that workload, or use another --project-name.")
-		}
+	all, err = p.prepare(a, f, blocks)
+	return all, p.orphans(), err
+}
 
+// prepare reads the files of some of the project's services.
+func (p *placedProject) prepare(a *client.App, f fileFlags, blocks []workload.Block) (all []draft, err error) {
+	for _, block := range blocks {
 		d, err := f.prepareBlock(a, block)
 		if err != nil {
-			return nil, nil, Rejected(err.Error())
+			return nil, exit.Rejected(err.Error())
 		}
 
-		if old := storedKey(specs, block.Name); old != "" && specs[d.Key] == nil && specs[old].Project == p.Name {
-			d.Replaces = old
-			d.basis = old
-		} else if specs[d.Key] == nil && d.needsDigest() {
-			d.basis = d.serviceWithSameImage(specs, p.Name)
+		if p.stored[d.Key] == nil {
+			d.basis = deploy.KeyOf(p.stored, block.Name) // if its kind changes
+			if d.basis == "" && d.needsDigest() {
+				d.basis = d.serviceWithSameImage(p.stored, p.Name)
+			}
 		}
 
-		d.FromCompose = true
+		d.Origin = plan.FromCompose
+		d.UnreadGroups = p.unreadFor(d.Spec)
+		d.Notes = append(d.Notes, p.notesOf(block.Name)...)
 		d.pull = p.AlwaysPulls(block.Name)
 		all = append(all, d)
 	}
 
-	return all, slices.DeleteFunc(keysOfProject(specs, p.Name), func(key string) bool { return p.Defines(client.NameOf(key)) }), nil
+	return all, nil
+}
+
+func (p *placedProject) notesOf(name string) (notes []plan.Note) {
+	for _, note := range p.Notes {
+		switch {
+		case note.Workload != name:
+		case note.Path == "":
+			notes = append(notes, plan.Note{Message: note.Text, Part: plan.Networks})
+		default:
+			notes = append(notes, plan.Note{Message: note.Text, Part: plan.MountsAt(note.Path)})
+		}
+	}
+	return notes
 }
 
 // serviceWithSameImage returns the key of a stored service from which a new or renamed one takes its image, or "". As on a
 // Docker host, a name then means one image throughout the project.
-func (d *Desired) serviceWithSameImage(specs map[string]*workload.Spec, project string) string {
+func (d *draft) serviceWithSameImage(specs map[string]*workload.Spec, project string) string {
 	for _, key := range keysOfProject(specs, project) {
 		// A deploy key is confined by the names of workloads, and only a spec that keeps files lists the image's VOLUMEs.
 		isOwn := strings.HasPrefix(client.NameOf(key), project+"-")
@@ -244,22 +252,6 @@ func (d *Desired) serviceWithSameImage(specs map[string]*workload.Spec, project 
 	}
 
 	return ""
-}
-
-// StoredSpecs returns all workloads by key, without the settings that workload.Split moves. Of conflicting values it
-// returns any one.
-func StoredSpecs(s *client.Session) (map[string]*workload.Spec, error) {
-	specs := map[string]*workload.Spec{}
-	all, err := s.Workloads()
-	for _, held := range all {
-		for _, v := range client.LiveValues(held) {
-			if spec, err := workload.Decode(v.Value); err == nil {
-				specs[held.Key] = spec
-			}
-		}
-	}
-
-	return specs, err
 }
 
 // volumeGroups maps the volumes of Compose projects to the groups that hold their data.
@@ -321,32 +313,4 @@ func findUnmountedVolumes(s *client.Session, status *api.Status, p *compose.Proj
 
 func keysOfProject(specs map[string]*workload.Spec, project string) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(specs)), func(key string) bool { return specs[key].Project != project })
-}
-
-// deleteProject deletes all workloads of a project, including those that its file no longer has.
-func deleteProject(ctx context.Context, a *client.App, project string, options deletion) error {
-	specs, err := fetchSpecs(a)
-	if err != nil {
-		return err
-	}
-
-	keys := keysOfProject(specs, project)
-	if len(keys) == 0 {
-		if err := a.With(func(s *client.Session) error { return checkOwns(s, project) }); err != nil {
-			return err
-		}
-		a.Talk("project %s has no workloads", project)
-	}
-
-	restore := redirectOutput(a, io.Discard)
-	_, err = stopDependants(ctx, a, specs, keys)
-	restore()
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	if err != nil { // a workload that cannot be edited can still be deleted
-		a.Talk("warning: the services could not be stopped in the order of their dependencies")
-	}
-
-	return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, options) })
 }

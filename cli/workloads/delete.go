@@ -3,6 +3,7 @@ package workloads
 import (
 	"context"
 	"errors"
+	"io"
 	"os"
 	"slices"
 	"strings"
@@ -11,8 +12,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/trust"
 )
@@ -36,7 +39,7 @@ Volumes are kept. With --volumes, the project's volumes are deleted with all the
 				if withVolumes {
 					return deleteWithVolumes(command.Context(), a, project, force, yes)
 				}
-				return deleteProject(command.Context(), a, project, deletion{force: force})
+				return deleteProject(command.Context(), a, project, plan.Goal{Force: force})
 			}
 
 			if project := files.compose.Name; project != "" && len(keys)+len(files.files) == 0 {
@@ -55,20 +58,20 @@ Volumes are kept. With --volumes, the project's volumes are deleted with all the
 				return exit.Errorf(exit.Usage, "--volumes needs a whole project\n  Use -p PROJECT, or `colloid volumes rm` afterwards.")
 			}
 
-			mustExist := len(keys) > 0
-			if !mustExist {
-				all, err := loadKeys(a, files, named)
-				if err != nil {
-					return err
-				}
-				for _, d := range all {
-					keys = append(keys, d.Key)
-				}
+			if len(keys) > 0 {
+				return a.With(func(s *client.Session) error { return deleteNamed(command.Context(), s, keys, force) })
 			}
 
-			return a.Change(func(s *client.Session) error {
-				return deleteAll(a, s, keys, deletion{mustExist: mustExist, force: force})
-			})
+			all, err := loadKeys(a, files, named)
+			if err != nil {
+				return err
+			}
+
+			goal := plan.Goal{Force: force}
+			for _, d := range all {
+				goal.Delete = append(goal.Delete, d.Key)
+			}
+			return a.With(func(s *client.Session) error { return commitDeletion(command.Context(), s, goal) })
 		},
 	}
 
@@ -106,7 +109,7 @@ func deleteWithVolumes(ctx context.Context, a *client.App, project string, force
 	}
 
 	// Nothing is left that an interrupted restore could save.
-	if err := deleteProject(ctx, a, project, deletion{force: force, removesVolumes: true}); err != nil {
+	if err := deleteProject(ctx, a, project, plan.Goal{Force: force, DeletesData: true}); err != nil {
 		return err
 	}
 
@@ -135,7 +138,7 @@ func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
 		if err != nil {
 			return false, err
 		}
-		return !slices.ContainsFunc(names, func(name string) bool { return FindVolume(status, name) != nil }), nil
+		return !slices.ContainsFunc(names, func(name string) bool { return plan.FindVolume(status, name) != nil }), nil
 	})
 }
 
@@ -146,7 +149,7 @@ func exclusiveVolumes(s *client.Session, project string) ([]string, error) {
 		return nil, err
 	}
 
-	h, err := ReadHistory(s, status, project)
+	h, err := deploy.ReadHistory(s, status, project)
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +157,7 @@ func exclusiveVolumes(s *client.Session, project string) ([]string, error) {
 	// A volume that an earlier release had under another name may belong to anyone by now.
 	isOwn := func(name string) bool {
 		isNamed := slices.Contains(h.VolumesOf(h.Stored), name) || strings.HasPrefix(name, project+"-")
-		return isNamed && !IsUsedOutside(status, FindVolume(status, name), project)
+		return isNamed && !deploy.IsUsedOutside(status, plan.FindVolume(status, name), project)
 	}
 	return slices.DeleteFunc(h.AllVolumes(), func(name string) bool { return !isOwn(name) }), nil
 }
@@ -205,27 +208,45 @@ func checkMayRemove(s *client.Session, names []string) error {
 	return nil
 }
 
-// deletion holds the options of deleteAll.
-type deletion struct {
-	mustExist bool
-	force     bool
-	isRename  bool // the volumes pass to successors, so the operator must not be told how to delete them
+// deleteProject deletes all workloads of a project, including those that its file no longer has. goal has the options.
+func deleteProject(ctx context.Context, a *client.App, project string, goal plan.Goal) error {
+	return a.With(func(s *client.Session) error {
+		registers, err := s.ReadAll()
+		if err != nil {
+			return err
+		}
 
-	removesVolumes bool // the command goes on to delete them
+		goal.Delete = keysOfProject(registers.Specs(), project)
+		if len(goal.Delete) == 0 {
+			if err := checkOwns(s, project); err != nil {
+				return err
+			}
+			a.Talk("project %s has no workloads", project)
+			return nil
+		}
+
+		restore := redirectOutput(a, io.Discard)
+		_, err = deploy.StopDependants(ctx, s, goal.Delete)
+		restore()
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil { // a workload that cannot be edited can still be deleted
+			a.Talk("warning: the services could not be stopped in the order of their dependencies")
+		}
+
+		return commitDeletion(ctx, s, goal)
+	})
 }
 
-// deleteAll checks every key before it deletes the first.
-func deleteAll(a *client.App, s *client.Session, names []string, options deletion) error {
-	var held []*client.Stored
+// deleteNamed finds every workload before it deletes the first.
+func deleteNamed(ctx context.Context, s *client.Session, names []string, force bool) error {
+	goal := plan.Goal{Force: force}
 	var strays []string
 	for _, name := range names {
-		entries, err := readForDeletion(s, name, options.mustExist)
+		key, err := existingKey(s, name)
 		if err == nil {
-			if project := heldProject(entries); project != "" && !options.force && !options.removesVolumes {
-				return BeingRestoredError(project)
-			}
-
-			held = append(held, entries)
+			goal.Delete = append(goal.Delete, key)
 			continue
 		}
 
@@ -236,81 +257,29 @@ func deleteAll(a *client.App, s *client.Session, names []string, options deletio
 		strays = append(strays, found...)
 	}
 
-	code := exit.OK
-	var gone []string
-	before, _ := s.Status(false) // only needed for the note about volumes
-	for _, key := range strays {
-		if err := client.DeleteStray(s, key); err != nil {
-			return err
-		}
-		reportWorkload(a, key, deleted)
+	if err := commitDeletion(ctx, s, goal); err != nil {
+		return err
 	}
-
-	for _, entries := range held {
-		result, err := deleteOne(a, s, entries, options.force)
-		if err != nil {
-			return err
-		}
-
-		reportWorkload(a, entries.Key, result)
-		if result == conflicted {
-			code = exit.Conflict
-		} else {
-			gone = append(gone, entries.Key)
-		}
-	}
-
-	if !options.isRename && !options.removesVolumes {
-		volumes.NoteKeptVolumes(a, before, gone)
-	}
-	if code != exit.OK {
-		return exit.Silent(code)
-	}
-
-	return nil
+	return deploy.DeleteStrays(s, strays)
 }
 
-func readForDeletion(s *client.Session, name string, mustExist bool) (*client.Stored, error) {
+func existingKey(s *client.Session, name string) (string, error) {
 	key, err := s.FullKey(name)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 
-	entries, err := s.Get(key)
-	if err == nil && len(client.LiveValues(entries)) == 0 && mustExist {
-		return nil, exit.Errorf(exit.Failed, "%s: not found\n  List the workloads with `colloid ps`.", client.NameOf(key))
+	stored, err := s.Get(key)
+	if err == nil && len(client.LiveValues(stored)) == 0 {
+		return "", exit.Errorf(exit.Failed, "%s: not found\n  List the workloads with `colloid ps`.", client.NameOf(key))
 	}
-	return entries, err
+	return key, err
 }
 
-// heldProject returns the project of a workload that a restore holds, or "". The job of `colloid run` ends in any case.
-func heldProject(stored *client.Stored) string {
-	if spec := HeldSpec(stored); spec != nil && spec.Client == "" {
-		return spec.ProjectName(stored.Key)
+func commitDeletion(ctx context.Context, s *client.Session, goal plan.Goal) error {
+	c, err := deploy.Commit(ctx, s, goal, deploy.Flags{})
+	if err == nil {
+		c.NoteKeptVolumes()
 	}
-	return ""
-}
-
-const (
-	deleted applyResult = "deleted"
-	absent  applyResult = "absent"
-)
-
-func deleteOne(a *client.App, s *client.Session, entries *client.Stored, force bool) (applyResult, error) {
-	if len(client.LiveValues(entries)) == 0 {
-		return absent, nil
-	}
-	if client.InConflict(entries) && !force {
-		adviseConflict(a, entries)
-		return conflicted, nil
-	}
-
-	var changed *client.ChangedError
-	err := s.Write(client.Change{Basis: entries, Force: force})
-	if errors.As(err, &changed) {
-		a.Talk("colloid: %s was modified concurrently\n  Review it with `colloid get` and delete again.", client.NameOf(entries.Key))
-		return conflicted, nil
-	}
-
-	return deleted, s.Explain(entries.Key, err)
+	return err
 }

@@ -2,20 +2,17 @@ package workloads
 
 import (
 	"bytes"
-	"crypto/sha256"
 	"fmt"
 	"path/filepath"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 )
 
 // fetchSources reads a block's secrets and files into the environment that the daemon will seal. Errors never include
 // their values.
-func fetchSources(a *client.App, project *filetree.Project, d *Desired, block workload.Block) error {
+func fetchSources(a *client.App, project *filetree.Project, d *draft, block workload.Block) error {
 	environment := new(workload.Environment)
 	for _, source := range block.Sources {
 		if source.Origin == workload.FromDirectory {
@@ -42,7 +39,7 @@ func fetchSources(a *client.App, project *filetree.Project, d *Desired, block wo
 		environment.Variables = append(environment.Variables, workload.Variable{Name: source.Name, Value: string(content)})
 	}
 
-	d.mounts = mountPaths(block)
+	d.Mounts = mountPaths(block)
 	d.Spec, d.Launch = workload.Split(d.Spec)
 	environment.Launch, d.Base = d.Launch, d.Spec.EnvironmentDigest
 	if environment.IsEmpty() && d.Base == [32]byte{} {
@@ -51,11 +48,11 @@ func fetchSources(a *client.App, project *filetree.Project, d *Desired, block wo
 
 	plain, err := workload.EncodeEnvironment(environment)
 	if err != nil {
-		return fmt.Errorf("%s: %s: %w", d.Place, client.NameOf(d.Key), err)
+		return fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
 	}
 
 	d.Environment = plain
-	d.Spec.EnvironmentDigest = [32]byte{1} // placeholder; see digestEnvironment
+	d.Spec.EnvironmentDigest = [32]byte{1} // a placeholder, until the hosts have agreed on the digest
 	return nil
 }
 
@@ -103,91 +100,4 @@ func besideFile(configuration, path string) string {
 		return path
 	}
 	return filepath.Join(filepath.Dir(configuration), path)
-}
-
-// digestEnvironment puts the digest of the workload's secrets and files into its spec. The operator signs it, so no single
-// host may choose it.
-func (d *Desired) digestEnvironment(s *client.Session) (err error) {
-	if d.Environment == nil {
-		return nil
-	}
-
-	what := "the secrets of " + client.NameOf(d.Key)
-	d.Spec.EnvironmentDigest, err = client.Agree(s, what, d.askDigest)
-	if err != nil {
-		return s.Explain(d.Key, err)
-	}
-
-	d.Encoded, err = workload.Encode(d.Spec)
-	if err != nil {
-		return exit.Errorf(exit.Usage, "%s: %s: %w", d.Place, client.NameOf(d.Key), err)
-	}
-	return nil
-}
-
-// askDigest computes the digest with a key from one host. A false key yields a digest that matches no content at all.
-func (d *Desired) askDigest(host *client.Session) ([32]byte, error) {
-	if d.Base != [32]byte{} { // only the hosts have that content
-		digest, _, err := d.sendEnvironment(host, false)
-		return digest, err
-	}
-
-	key, err := host.Do(api.CodeDigestKey, []byte(d.Key))
-	if err != nil {
-		return [32]byte{}, err
-	}
-	if len(key) != sha256.Size {
-		return [32]byte{}, errUndecodable
-	}
-	return workload.EnvironmentDigest(key, client.NameOf(d.Key), d.Environment), nil
-}
-
-var errUndecodable = exit.Errorf(exit.Failed, "cannot decode the daemon's reply\n  Check that colloid and meshd are the same version.")
-
-func (d *Desired) sendEnvironment(host *client.Session, store bool) (digest [32]byte, warning string, err error) {
-	request := api.EnvironmentRequest{Store: store, Key: d.Key, Base: d.Base, Plain: d.Environment}
-	reply, err := host.Do(api.CodeEnvironment, request.Append(nil))
-	if err != nil {
-		return digest, "", err
-	}
-	if len(reply) < len(digest) {
-		return digest, "", errUndecodable
-	}
-	return [32]byte(reply), string(reply[len(digest):]), nil
-}
-
-// storeEnvironment sends the secrets and files whose digest the spec has.
-func (d *Desired) storeEnvironment(s *client.Session) error {
-	if d.Environment == nil {
-		return nil
-	}
-
-	var warning string
-	err := s.Deliver("the secrets of "+client.NameOf(d.Key), func(host *client.Session) error {
-		digest, text, err := d.sendEnvironment(host, true)
-		if err == nil && digest != d.Spec.EnvironmentDigest {
-			return exit.Errorf(exit.Failed, "%s: %s has stored its secrets and files under another digest", client.NameOf(d.Key), host.Path)
-		}
-		if host.Path == s.Path {
-			warning = text
-		}
-		return err
-	})
-
-	if warning != "" {
-		s.App.Talk("warning: %s: %s", client.NameOf(d.Key), warning)
-	}
-	return s.Explain(d.Key, err)
-}
-
-// StoreEnvironments runs before any spec is written, so that a full quota or disk leaves nothing half-applied. It
-// includes unchanged workloads, which restores a body that the cluster has lost.
-func StoreEnvironments(s *client.Session, steps []Step) error {
-	for _, st := range steps {
-		if err := st.storeEnvironment(s); err != nil {
-			return err
-		}
-	}
-
-	return nil
 }

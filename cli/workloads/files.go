@@ -16,13 +16,14 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/images"
 	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 )
 
 // fileFlags are the flags of every command that reads configuration.
@@ -32,14 +33,13 @@ type fileFlags struct {
 	allowed   []string // paths outside the project that it may use
 	compose   compose.Options
 	pull      bool // resolve image tags again
-	force     bool // create volumes even if unused ones may have their data
 	// awaitImport keeps workloads from starting on new volumes, until those have been imported.
 	awaitImport bool
 	imports     volumes.Import
 	// selfContained keeps the configuration from reading this machine's files and variables.
 	selfContained bool
 	// build, if not nil, builds and pins the images of a Compose project once it is known to be valid.
-	build func(*compose.Project, []Desired) error
+	build func(*compose.Project, []draft) error
 }
 
 func (f *fileFlags) register(command *cobra.Command) {
@@ -84,7 +84,7 @@ func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
 
 	f.files, err = compose.DefaultFiles(f.compose.EnvFiles, f.sourcesOf(a, ""))
 	if err != nil {
-		return Rejected(err.Error())
+		return exit.Rejected(err.Error())
 	}
 
 	f.compose.Discovered = os.Getenv("COMPOSE_FILE") == ""
@@ -111,211 +111,81 @@ func registerVariables(command *cobra.Command, variables *[]string) {
 	command.Flags().StringArrayVar(variables, "set", nil, "NAME=VALUE for ${NAME} in the file; may be repeated")
 }
 
-// Desired is a workload as defined in a file.
-type Desired struct {
-	Key     string
-	Spec    *workload.Spec
-	Encoded []byte
-	Place   string // file:line
-	note    string // printed once all files are valid
-	// Environment holds plaintext secrets and files until the daemon seals them.
-	Environment  []byte
-	Launch       []byte                   // settings that workload.Split moved from spec into environment
-	Base         [32]byte                 // the file's env_digest
-	IsRestored   bool                     // it returns together with its data
-	IsEdit       bool                     // the spec is derived from the stored one
-	basis        string                   // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
-	pull         bool                     // resolve the image's tag even if it is already pinned
-	files        *filetree.Project        // reads the sources
-	sources      map[string]workload.Fill // by volume
-	imports      volumes.Import           // see fileFlags
-	fills        []*volumes.Fill          // those of the sources that no earlier workload shares
-	awaitImport  bool                     // see fileFlags
-	isPinnedAnew bool                     // this command has resolved the image
-	isPushed     bool                     // this command has chosen an image that no registry has
-	IsInspected  bool                     // the image's configuration has been read
-	FromCompose  bool                     // it is a service of a Compose file
-	mounts       []string                 // see mountPaths
-	Replaces     string                   // the key of the same Compose service, if it had another kind
+// draft is a workload of a file, before its image has been chosen and its directories have been read.
+type draft struct {
+	plan.Desired
+	files        *filetree.Project // reads the sources
+	basis        string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
+	pull         bool              // resolve the image's tag even if it is already pinned
+	isPinnedAnew bool              // this command has resolved the image
 }
 
-func (d *Desired) addNote(format string, arguments ...any) {
-	d.note = strings.TrimPrefix(d.note+"\n"+fmt.Sprintf(format, arguments...), "\n")
+// addNote adds a note about a choice that this command has made.
+func (d *draft) addNote(format string, arguments ...any) {
+	d.Notes = append(d.Notes, plan.Note{Message: fmt.Sprintf(format, arguments...)})
 }
 
-func printWorkloadNotes(a *client.App, all []Desired) {
-	var notes []string
+// complete adds what the planner cannot find out: the digests of the images, and the content of the directories that fill volumes.
+func (f fileFlags) complete(s *client.Session, all []draft) (goal plan.Goal, sources deploy.Sources, err error) {
+	var bases []string
+	for i := range all {
+		all[i].pull = all[i].pull || f.pull
+		bases = append(bases, cmp.Or(all[i].basis, all[i].Key))
+	}
+
+	stored, err := s.Read(bases...)
+	if err != nil {
+		return goal, nil, err
+	}
+
+	tags := images.NewTagResolver(s)
+	inspectPinnedImages(tags, stored, all)
+	if err := resolveImages(s.App, tags, stored, all); err != nil {
+		return goal, nil, err
+	}
+
+	sources = deploy.Sources{}
 	for _, d := range all {
-		notes = append(notes, d.note)
+		d.AwaitsImport = f.awaitImport
+		if err := d.scanSources(sources, f.imports); err != nil {
+			return goal, nil, exit.Rejected(fmt.Sprintf("%s: %s: %v", d.Place, d.Name(), err))
+		}
+		goal.Workloads = append(goal.Workloads, d.Desired)
 	}
-	a.TalkGrouped(notes)
+	return goal, sources, nil
 }
 
-// complete adds to the workloads what their files leave open: image digests, and the backing and kind of
-// volumes. Earlier choices, which the cluster's workloads record, are kept.
-func complete(a *client.App, all []Desired, pull bool) error {
-	for i := range all {
-		all[i].pull = all[i].pull || pull
+// scanSources reads the directories that fill the workload's volumes, unless scanned has them already.
+func (d *draft) scanSources(scanned deploy.Sources, imports volumes.Import) error {
+	if d.AwaitsImport {
+		return nil
 	}
 
-	return a.With(func(s *client.Session) error {
-		stored, unsigned, err := readRelated(s, all)
-		if err != nil {
-			return err
+	for name, source := range d.Sources {
+		fill := scanned[source.Fill]
+		if fill == nil {
+			fill = &volumes.Fill{Fill: source.Fill, Import: imports}
+			source.Err = fill.Scan(d.files)
+			scanned[source.Fill] = fill
+		}
+		if errors.Is(source.Err, filetree.ErrPrivate) {
+			return source.Err
 		}
 
-		tags := images.NewTagResolver(s)
-		if err := inspectPinnedImages(tags, stored, all); err != nil {
-			return err
-		}
-		if err := resolveImages(a, tags, stored, unsigned, all); err != nil {
-			return err
-		}
-		return chooseVolumes(s, stored, all)
-	})
-}
-
-func hasVolumes(all []Desired) bool {
-	return slices.ContainsFunc(all, func(d Desired) bool { return len(d.Spec.Volumes) > 0 })
-}
-
-// readRelated returns, by key, the stored specs that can affect complete, and which of them lack a valid signature.
-func readRelated(s *client.Session, all []Desired) (stored map[string]*workload.Spec, unsigned map[string]bool, err error) {
-	keys, err := client.Agree(s, "the users of the volumes", func(host *client.Session) ([]string, error) {
-		if !hasVolumes(all) {
-			return relatedKeys(nil, all), nil
-		}
-
-		status, err := host.Status(false)
-		return relatedKeys(status, all), err
-	})
-	if err != nil {
-		return nil, nil, err
+		source.IsMissing = fill.IsMissing()
+		d.Sources[name] = source
 	}
-
-	stored = map[string]*workload.Spec{}
-	unsigned = map[string]bool{}
-	for _, key := range keys {
-		held, err := s.Get(key)
-		if err != nil {
-			return nil, nil, err
-		}
-
-		for _, v := range client.LiveValues(held) {
-			if spec, err := workload.Decode(v.Value); err == nil {
-				stored[key] = spec
-				unsigned[key] = held.IsUnsigned
-			}
-		}
-	}
-
-	return stored, unsigned, nil
-}
-
-// chooseVolumes decides on the awaited data and the kind of each volume.
-func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []Desired) (err error) {
-	var status client.Agreed
-	readStatus := func() (_ *api.Status, err error) {
-		status, err = client.AgreeOnStatus(s, "the volumes", func(status client.Agreed) any { return previewVolumes(status, stored, all) })
-		return status.Status(), err
-	}
-
-	if hasVolumes(all) {
-		_, err = readStatus()
-	}
-	if err != nil {
-		return err
-	}
-
-	if err := applyLimits(s, all); err != nil {
-		return err
-	}
-	if err := chooseAwaitedData(status, stored, all); err != nil {
-		return err
-	}
-	return chooseReplication(readStatus, status.Status(), stored, all)
-}
-
-// applyLimits gives workloads the limits of the operator's deploy key where their files have none. Hosts refuse them otherwise.
-func applyLimits(s *client.Session, all []Desired) error {
-	if _, err := client.OperatorKey(s.App); err != nil {
-		return nil // a comparison needs no key, and a write reports that it is missing
-	}
-
-	o, err := OwnEntry(s)
-	if err != nil {
-		return err
-	}
-
-	for i := range all {
-		d := &all[i]
-		changes := o.ApplyLimits(d.Spec)
-		if len(changes) == 0 {
-			continue
-		}
-
-		limited := fmt.Sprintf("%s: the deploy key %s limits %s", client.NameOf(d.Key), o.Name, strings.Join(changes, ", and "))
-		d.addNote("%s", limited)
-		d.Encoded, err = workload.Encode(d.Spec)
-		if err != nil {
-			return Rejected(limited + ": " + err.Error())
-		}
-	}
-
 	return nil
 }
 
-// previewVolumes returns everything that chooseVolumes concludes from a status. It changes none of its arguments.
-func previewVolumes(candidate client.Agreed, stored map[string]*workload.Spec, originals []Desired) (conclusions []any) {
-	status := candidate.Status()
-	all := slices.Clone(originals)
-	for i := range all {
-		spec := *all[i].Spec
-		spec.Volumes = slices.Clone(spec.Volumes)
-		all[i].Spec = &spec
-	}
-
-	for _, g := range volumeGroupsOf(all) {
-		kind, _ := g.requestedKind() // the error does not depend on the status
-		kind = cmp.Or(kind, g.existingKind(status, stored))
-		if kind == workload.ReplicationDefault {
-			kind = g.chooseKind(status)
-		}
-
-		conclusions = append(conclusions, kind)
-		for _, d := range g.members {
-			conclusions = append(conclusions, d.Spec.Volumes, d.hasGroupIn(status))
-		}
-	}
-
-	return conclusions
-}
-
-// relatedKeys returns the keys whose stored specs can affect complete. status is nil if no workload has volumes.
-func relatedKeys(status *api.Status, all []Desired) (keys []string) {
-	for _, d := range all {
-		if d.needsDigest() || d.Spec.KeepsFiles() {
-			keys = append(keys, cmp.Or(d.basis, d.Key))
-		}
-		if len(d.Spec.Volumes) == 0 {
-			continue
-		}
-
-		keys = append(keys, d.Key)
-		for _, v := range status.Volumes {
-			if v.Name == d.Spec.VolumeGroup(d.Key, 0) {
-				keys = append(keys, v.Workloads...)
-			}
-		}
-	}
-
-	slices.Sort(keys)
-	return slices.Compact(keys)
+// importsPaths reports whether a volume of the workload stands for a path of a host.
+func (d draft) importsPaths() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(d.Sources)), func(s plan.Source) bool { return s.IsOnHost })
 }
 
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
 // orphans lists the workloads of a Compose project that its files no longer define.
-func loadFiles(a *client.App, flags fileFlags) (all []Desired, orphans []string, err error) {
+func loadFiles(a *client.App, flags fileFlags) (all []draft, orphans []string, err error) {
 	if err := flags.useDefaultFiles(a); err != nil {
 		return nil, nil, err
 	}
@@ -330,17 +200,9 @@ func loadFiles(a *client.App, flags fileFlags) (all []Desired, orphans []string,
 		err = exit.Errorf(exit.Usage, "unexpected argument %.80q: only services of a Compose file can be named, and a file is given with -f",
 			flags.compose.Services[0])
 	} else if err == nil {
-		all, err = loadKeys(a, flags, func(block workload.Block) (Desired, error) { return flags.prepareBlock(a, block) })
+		all, err = loadKeys(a, flags, func(block workload.Block) (draft, error) { return flags.prepareBlock(a, block) })
 	}
 
-	for i := range all {
-		all[i].awaitImport = flags.awaitImport
-		all[i].imports = flags.imports
-	}
-
-	if err == nil {
-		err = complete(a, all, flags.pull)
-	}
 	if err != nil {
 		return nil, nil, err
 	}
@@ -348,21 +210,19 @@ func loadFiles(a *client.App, flags fileFlags) (all []Desired, orphans []string,
 		a.Talk("%s: no workloads defined", strings.Join(flags.files, ", "))
 	}
 
-	printWorkloadNotes(a, all)
-
 	return all, orphans, nil
 }
 
 // named prepares a block for commands that need only its key.
-func named(block workload.Block) (Desired, error) {
-	return Desired{Key: block.Key(), Place: placeOf(block)}, nil
+func named(block workload.Block) (draft, error) {
+	return draft{Desired: plan.Desired{Key: block.Key(), Place: placeOf(block)}}, nil
 }
 
 func placeOf(block workload.Block) string {
 	return strings.TrimSuffix(fmt.Sprintf("%s:%d", block.File, block.Line), ":0") // generated blocks have no line
 }
 
-func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (Desired, error)) ([]Desired, error) {
+func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (draft, error)) ([]draft, error) {
 	if len(flags.files) == 0 {
 		return nil, exit.Errorf(exit.Usage, "this directory has no compose.yaml\n"+
 			"  Specify a configuration file with -f FILE, or -f - for standard input.")
@@ -373,7 +233,7 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (Desi
 		return nil, err
 	}
 
-	var all []Desired
+	var all []draft
 	var problems []string
 	places, used := map[string]string{}, map[string]bool{}
 	options := workload.ParseOptions{Variables: variables, Used: func(name string) { used[name] = true }}
@@ -393,7 +253,7 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (Desi
 		for _, block := range blocks {
 			d, err := prepare(block)
 			if err == nil && places[d.Key] != "" {
-				err = fmt.Errorf("%s: %s is already defined at %s", d.Place, client.NameOf(d.Key), places[d.Key])
+				err = fmt.Errorf("%s: %s is already defined at %s", d.Place, d.Name(), places[d.Key])
 			}
 			if err != nil {
 				problems = append(problems, err.Error())
@@ -409,7 +269,7 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (Desi
 		problems = unusedVariables(variables, used, flags.files)
 	}
 	if len(problems) > 0 {
-		return nil, Rejected(problems...)
+		return nil, exit.Rejected(problems...)
 	}
 
 	return all, nil
@@ -427,32 +287,34 @@ func unusedVariables(variables map[string]string, used map[string]bool, files []
 	return problems
 }
 
-func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (Desired, error) {
-	d := Desired{Key: block.Key(), Spec: block.Spec, Place: placeOf(block)}
+func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (draft, error) {
+	d := draft{Desired: plan.Desired{Key: block.Key(), Spec: block.Spec, Place: placeOf(block)}}
 	if err := d.Spec.CheckSupported(); err != nil {
-		return d, fmt.Errorf("%s: %s: %w", d.Place, client.NameOf(d.Key), err)
+		return d, fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
 	}
 
 	if f.selfContained {
 		if err := checkSelfContained(block); err != nil {
-			return d, fmt.Errorf("%s: %s: %w", d.Place, client.NameOf(d.Key), err)
+			return d, fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
 		}
 	}
 
 	files := f.sourcesOf(a, block.File)
 	d.files = files
-	d.sources = map[string]workload.Fill{}
+	d.Sources = map[string]plan.Source{}
 	for _, fill := range block.Fills {
 		if fill.IsOnHost {
-			d.sources[fill.Volume] = fill
+			d.Sources[fill.Volume] = plan.Source{Fill: fill}
 			continue
 		}
 
 		fill.Directory = besideFile(block.File, fill.Directory)
-		d.sources[fill.Volume] = fill
 		if err := files.Admit(fill.Directory); err != nil {
 			return d, fmt.Errorf("%s: volume %s: %w", d.Place, fill.Volume, err)
 		}
+
+		info, err := os.Stat(fill.Directory)
+		d.Sources[fill.Volume] = plan.Source{Fill: fill, IsLocalFile: err == nil && !info.IsDir()}
 	}
 
 	if err := fillDigest(a, &d, !a.IsRemote() && !f.selfContained); err != nil {
@@ -465,12 +327,9 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (Desired, e
 		return d, fmt.Errorf("%s: %w", d.Place, err)
 	}
 
-	encoded, err := workload.Encode(d.Spec)
-	if err != nil {
-		return d, fmt.Errorf("%s: %s: %w", d.Place, client.NameOf(d.Key), err)
+	if err := d.Spec.Validate(); err != nil {
+		return d, fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
 	}
-
-	d.Encoded = encoded
 	return d, nil
 }
 
@@ -492,7 +351,7 @@ func checkSelfContained(block workload.Block) error {
 // fillDigest pins a process or file:// module that has no digest to the local file, so that every cell runs the same
 // code or reports a mismatch. A process whose binary does not exist locally stays unpinned. useLocal is false if
 // this machine's files are off limits, or are unrelated to those of the cells.
-func fillDigest(a *client.App, d *Desired, useLocal bool) error {
+func fillDigest(a *client.App, d *draft, useLocal bool) error {
 	path, isModule := strings.CutPrefix(d.Spec.Image, "file://")
 	runsLocalFile := d.Spec.Runtime == workload.RuntimeProcess || isModule
 	pinned := d.Spec.ImageDigest != [32]byte{}
@@ -503,7 +362,7 @@ func fillDigest(a *client.App, d *Desired, useLocal bool) error {
 	if !useLocal {
 		if isModule {
 			return fmt.Errorf("%s has no sha256, and its module is on the hosts\n"+
-				"  Add the digest to the workload.", client.NameOf(d.Key))
+				"  Add the digest to the workload.", d.Name())
 		}
 		return nil
 	}
@@ -516,7 +375,7 @@ func fillDigest(a *client.App, d *Desired, useLocal bool) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("%s has no sha256 and %w", client.NameOf(d.Key), err)
+			return fmt.Errorf("%s has no sha256 and %w", d.Name(), err)
 		}
 		if a.Digests == nil {
 			a.Digests = map[string][sha256.Size]byte{}
@@ -526,7 +385,8 @@ func fillDigest(a *client.App, d *Desired, useLocal bool) error {
 	}
 
 	d.Spec.ImageDigest = digest
-	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", client.NameOf(d.Key), d.Spec.ImageDigest)
+	pinning := fmt.Sprintf("%s: pinned to the local binary, sha256 %x", d.Name(), d.Spec.ImageDigest)
+	d.Notes = append(d.Notes, plan.Note{Message: pinning, Part: plan.Image})
 	return nil
 }
 

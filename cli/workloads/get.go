@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
-	"github.com/spf13/cobra"
 )
 
 // GetCommand returns `colloid get`.
@@ -59,7 +61,7 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 	}
 
 	if client.InConflict(entries) {
-		adviseConflict(a, entries)
+		deploy.AdviseOnConflict(a, entries)
 		return exit.Silent(exit.Conflict)
 	}
 
@@ -135,7 +137,7 @@ func exportAll(a *client.App, s *client.Session) error {
 
 			fmt.Fprintln(a.Output, renderEntries(held))
 			if client.InConflict(held) {
-				adviseConflict(a, held)
+				deploy.AdviseOnConflict(a, held)
 				code = exit.Conflict
 			}
 		}

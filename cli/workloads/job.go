@@ -3,25 +3,28 @@ package workloads
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
+	"colloid.net/cli/plan"
+	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
-	"colloid.net/ipc/api"
 )
 
-// exitNotRun is the status of `colloid run` if the job has no exit code. docker run uses the same one.
-const exitNotRun = 125
+// fillTimeout is how long `colloid run` waits for a new volume that it has to fill.
+const fillTimeout = 10 * time.Minute
 
 // jobFlags are the flags of `colloid run`.
 type jobFlags struct {
@@ -31,11 +34,11 @@ type jobFlags struct {
 	keep, input              bool
 	noDependencies, terminal bool
 
-	missing     []workload.Block // dependencies of the template that the cluster lacks
-	stopped     []string         // keys of those that were stopped
-	awaited     []workload.Block // both of these
-	fromCompose bool             // the template is a Compose service
-	ownProgram  bool             // the job runs the template's program unchanged
+	missing    []workload.Block // dependencies of the template that the cluster lacks
+	stopped    []string         // keys of those that were stopped
+	awaited    []workload.Block // both of these
+	project    *placedProject   // nil unless the template is a Compose service
+	ownProgram bool             // the job runs the template's program unchanged
 }
 
 // RunJobCommand returns `colloid run`.
@@ -81,21 +84,17 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 			token := rand.Text()
 			block.Spec.Client = workload.ClientDigest(token)
 			if err := block.Spec.Validate(); err != nil {
-				return Rejected(err.Error())
+				return exit.Rejected(err.Error())
 			}
 
 			d, err := flags.files.prepareBlock(a, block)
 			if err != nil {
-				return Rejected(err.Error())
+				return exit.Rejected(err.Error())
 			}
 
 			warnOfDataDirectories(a, d)
-			if err := flags.startDependencies(command.Context(), a); err != nil {
-				return err
-			}
-
-			d.basis, d.pull = basis, flags.files.pull
-			return runJob(command.Context(), a, d, token, &flags)
+			d.basis = basis
+			return flags.run(command.Context(), a, d, token)
 		},
 	}
 
@@ -150,19 +149,22 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 	switch {
 	case err != nil:
 	case project != nil:
-		f.fromCompose = true
 		if !project.Defines(name) {
 			name = project.WorkloadName(name)
 		}
 
-		var specs map[string]*workload.Spec
-		blocks, specs, err = projectBlocks(a, f.files, project)
+		f.project, err = placeProject(a, f.files, project)
+		if err != nil {
+			break
+		}
+
+		blocks = f.project.blocks
 		needed, _ := selectServices(project, blocks, []string{name}) // an unknown name is reported below
 		if !f.noDependencies {
-			f.findDependencies(slices.DeleteFunc(needed, func(b workload.Block) bool { return b.Name == name }), specs)
+			f.findDependencies(slices.DeleteFunc(needed, func(b workload.Block) bool { return b.Name == name }), f.project.stored)
 		}
 	case len(f.files.files) > 0:
-		_, err = loadKeys(a, f.files, func(block workload.Block) (Desired, error) {
+		_, err = loadKeys(a, f.files, func(block workload.Block) (draft, error) {
 			blocks = append(blocks, block)
 			return named(block)
 		})
@@ -210,7 +212,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	s.Networks = append(s.Networks, f.networks...)
 
 	// Without args, the command of a workload file is a whole command line and not an entrypoint.
-	commandIsWhole := !f.fromCompose && len(s.Command) > 0 && len(s.Arguments) == 0
+	commandIsWhole := f.project == nil && len(s.Command) > 0 && len(s.Arguments) == 0
 	switch {
 	case f.entrypoint != "":
 		s.Command, s.Arguments = []string{f.entrypoint}, arguments
@@ -266,9 +268,9 @@ func requiredOf(job *workload.Spec, dependencies []workload.Block) []workload.Bl
 }
 
 // warnOfDataDirectories names the local directories in which the operator may look in vain for a job's results.
-func warnOfDataDirectories(a *client.App, job Desired) {
+func warnOfDataDirectories(a *client.App, job draft) {
 	for _, v := range job.Spec.Volumes {
-		if directory := job.sources[v.Name].Directory; directory != "" && !v.ReadOnly {
+		if directory := job.Sources[v.Name].Directory; directory != "" && !v.ReadOnly {
 			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s\n"+
 				"  To get them, run `%s`, or write to standard output.",
 				v.MountPath, directory, cmdline.Format("colloid volumes export %s FILE.tar", job.Spec.VolumeGroup(job.Key, 0)))
@@ -276,28 +278,13 @@ func warnOfDataDirectories(a *client.App, job Desired) {
 	}
 }
 
-func runJob(ctx context.Context, a *client.App, d Desired, token string, flags *jobFlags) error {
-	all := []Desired{d}
-	if err := complete(a, all, false); err != nil {
-		return err
-	}
-
-	err := a.Change(func(s *client.Session) error {
-		if flags.ownProgram {
-			if err := s.Check(client.NameOf(d.basis), func(host *client.Session) error { return refuseSecondWriter(host, d) }); err != nil {
-				return err
-			}
+func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, token string) error {
+	var filler *volumes.Filler
+	err := a.With(func(s *client.Session) (err error) {
+		if err := f.startDependencies(ctx, s); err != nil {
+			return err
 		}
-
-		steps, err := Plan(s, all)
-		if err == nil {
-			err = StoreEnvironments(s, steps)
-		}
-		if err == nil {
-			a.HandlesInterrupt.Store(true)
-			_, err = writeStep(a, s, steps[0], false)
-		}
-
+		filler, err = f.createJob(ctx, s, d)
 		return err
 	})
 	if err != nil {
@@ -305,115 +292,48 @@ func runJob(ctx context.Context, a *client.App, d Desired, token string, flags *
 	}
 
 	var job *client.Replica
-	result := a.With(func(s *client.Session) error { return NewFiller(a, all, fillTimeout).FillRemaining(ctx, s) })
+	result := a.With(func(s *client.Session) error { return filler.FillRemaining(ctx, s) })
 	if result == nil {
-		job, result = awaitJob(ctx, a, d.Key, flags.awaited)
+		job, result = deploy.AwaitJob(ctx, a, d.Key, f.awaited)
 	}
 	if result == nil {
-		result = instances.AttachJob(ctx, a, job, token, flags.input, flags.terminal, exitNotRun)
+		result = instances.AttachJob(ctx, a, job, token, f.input, f.terminal, deploy.ExitNotRun)
 	}
 
-	if flags.keep || a.With(func(s *client.Session) error { return deleteJob(s, d.Key) }) != nil {
-		a.Talk("colloid: the job was not deleted\n  Use `%s`.", cmdline.Format("colloid delete %s", client.NameOf(d.Key)))
+	if f.keep || a.With(func(s *client.Session) error { return deleteJob(ctx, s, d.Key) }) != nil {
+		a.Talk("colloid: the job was not deleted\n  Use `%s`.", cmdline.Format("colloid delete %s", d.Name()))
 	}
 
 	return result
 }
 
-func deleteJob(s *client.Session, key string) error {
-	held, err := s.Get(key)
+// createJob writes a job, and returns the filler of its new volumes.
+func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*volumes.Filler, error) {
+	goal, sources, err := f.files.complete(s, []draft{d})
 	if err != nil {
-		return err
-	}
-	return s.Write(client.Change{Basis: held, Force: true})
-}
-
-// refuseSecondWriter returns an error if the workload on which a job is based is writing to the job's volumes. The lock
-// files of databases do not keep a second copy out, because both have the same process ID in their containers.
-func refuseSecondWriter(s *client.Session, job Desired) error {
-	written := job.Spec.Unreplicated()
-	if i := slices.IndexFunc(job.Spec.Volumes, func(v workload.Volume) bool { return !v.ReadOnly }); i >= 0 {
-		written = []string{"volume " + job.Spec.Volumes[i].Name}
-	}
-	if !job.Spec.WritesData() {
-		return nil
+		return nil, err
 	}
 
-	status, err := s.Status(false)
+	job := &goal.Workloads[0]
+	job.Notes = nil // standard error belongs to the job too
+	if f.ownProgram {
+		job.Duplicates = d.basis
+	}
+	if f.project != nil {
+		job.UnreadGroups = f.project.unreadFor(job.Spec)
+	}
+
+	defer redirectOutput(s.App, io.Discard)()
+	s.App.HandlesInterrupt.Store(true)
+	c, err := deploy.Commit(ctx, s, goal, deploy.Flags{})
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if w := client.FindWorkload(status, job.basis); w == nil || len(w.Instances) == 0 {
-		return nil
-	}
-
-	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt %s\n"+
-		"  Give the command to run, or stop it with `%s`.",
-		client.NameOf(job.basis), written[0],
-		cmdline.Format("colloid scale %s=0 --wait", client.NameOf(job.basis)))
+	return c.Filler(sources, fillTimeout), nil
 }
 
-// awaitJob waits until a cell has accepted a job, and returns that instance. It fails if one of the dependencies does.
-func awaitJob(ctx context.Context, a *client.App, key string, dependencies []workload.Block) (job *client.Replica, err error) {
-	names := []string{client.NameOf(key)}
-	for _, block := range dependencies {
-		names = append(names, block.Name)
-	}
-
-	transfers := newTransfers(a, 0)
-	defer transfers.Clear()
-
-	var p progress
-	awaited := make([]progress, len(dependencies))
-	err = a.With(func(s *client.Session) error {
-		return s.Await(ctx, func() (bool, error) {
-			status, err := s.Status(false)
-			if err != nil {
-				return false, err
-			}
-
-			w := client.FindWorkload(status, key)
-			if w == nil {
-				return false, exit.Errorf(exitNotRun, "%s was deleted", client.NameOf(key))
-			}
-			if p.failed(w) {
-				return false, exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
-			}
-
-			at := slices.IndexFunc(w.Instances, func(i api.InstanceInfo) bool { return i.State == api.InstanceStarting })
-			if at >= 0 {
-				job = &client.Replica{Key: key, Info: w.Instances[at]}
-				return true, nil
-			}
-			if err := checkDependencies(status, dependencies, awaited); err != nil {
-				return false, err
-			}
-
-			if w.State == api.WorkloadWaiting && w.Reason != p.line {
-				p.line = w.Reason
-				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
-			}
-
-			transfers.follow(ctx, s, status, names)
-			return false, nil
-		})
-	})
-	if errors.Is(err, context.Canceled) {
-		return nil, exit.Silent(exit.Interrupted)
-	}
-
-	return job, err
-}
-
-// checkDependencies returns an error if a dependency of a job has failed. awaited follows each of them.
-func checkDependencies(status *api.Status, dependencies []workload.Block, awaited []progress) error {
-	for i, block := range dependencies {
-		w := client.FindWorkload(status, block.Key())
-		if w != nil && awaited[i].failed(w) {
-			return exit.Errorf(exitNotRun, "cannot run the job: its dependency %s is %s: %s", block.Name, w.State,
-				client.WithHostNames(status, w.Reason))
-		}
-	}
-
-	return nil
+func deleteJob(ctx context.Context, s *client.Session, key string) error {
+	defer redirectOutput(s.App, io.Discard)()
+	_, err := deploy.Commit(ctx, s, plan.Goal{Delete: []string{key}, Force: true}, deploy.Flags{})
+	return err
 }

@@ -5,12 +5,15 @@ import (
 	"testing"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/workload"
 )
 
 func TestRunSaysThatResultsMissTheLocalDirectory(t *testing.T) {
-	job := desiredOf(t, "stateful report { volume out /out }")[0]
-	job.sources = map[string]workload.Fill{"out": {Directory: "./out"}}
+	job := draft{Desired: plan.Desired{
+		Key: "stateful.report", Spec: &workload.Spec{Volumes: []workload.Volume{{Name: "out", MountPath: "/out"}}},
+		Sources: map[string]plan.Source{"out": {Fill: workload.Fill{Directory: "./out"}}},
+	}}
 
 	var messages strings.Builder
 	warnOfDataDirectories(&client.App{Environment: client.Environment{Errors: &messages}}, job)

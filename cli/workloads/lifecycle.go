@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -9,63 +10,81 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
 // lifecycleCommand completes a command whose arguments name workloads and projects.
-func lifecycleCommand(a *client.App, wait *WaitFlags, command *cobra.Command) *cobra.Command {
+func lifecycleCommand(a *client.App, wait *deploy.WaitFlags, command *cobra.Command) *cobra.Command {
 	command.Args = cobra.MinimumNArgs(1)
 	command.ValidArgsFunction = a.CompleteKeys
-	wait.register(command)
+	wait.Register(command)
 	return command
 }
 
-// expandProjects returns the distinct keys that names select. Of a project's workloads it returns those that include
-// accepts, or all if include is nil.
-func expandProjects(a *client.App, names []string, include func(*workload.Spec) bool) (all []string, err error) {
-	err = a.With(func(s *client.Session) error {
-		for _, name := range names {
-			name = s.Qualify(name)
-			keys, err := s.Keys(name)
-			if err != nil {
-				return err
-			}
-
-			for _, key := range keys {
-				isNamed := name == key || name == client.NameOf(key)
-				if !slices.Contains(all, key) && (isNamed || accepts(s, key, name, include)) {
-					all = append(all, key)
-				}
-			}
+// expandProjects returns the distinct keys that names select. Of a project's workloads it returns those that the action suits.
+func expandProjects(s *client.Session, names []string, action plan.Action) (all []string, err error) {
+	for _, name := range names {
+		name = s.Qualify(name)
+		keys, err := s.Keys(name)
+		if err != nil {
+			return nil, err
 		}
 
-		return nil
-	})
+		registers, err := s.Read(keys...)
+		if err != nil {
+			return nil, err
+		}
 
-	return all, err
+		isMember := func(spec *workload.Spec) bool { return spec.Project == name && suits(action, spec) }
+		for _, key := range keys {
+			stored := registers.Get(key)
+			isNamed := name == key || name == client.NameOf(key)
+			if _, _, isWorkload := workload.SplitKey(key); isNamed && (!isWorkload || len(client.LiveValues(stored)) == 0) {
+				return nil, s.UnknownWorkload(name)
+			}
+
+			isSelected := isNamed || slices.ContainsFunc(client.SpecsIn(stored), isMember)
+			if isSelected && !slices.Contains(all, key) {
+				all = append(all, key)
+			}
+		}
+	}
+
+	return all, nil
 }
 
-// accepts reports whether a stored workload belongs to a project and passes include. It accepts one that cannot be read,
-// so that the edit reports why.
-func accepts(s *client.Session, key, project string, include func(*workload.Spec) bool) bool {
-	held, err := s.Get(key)
-	if err != nil || len(client.LiveValues(held)) != 1 {
-		return true
+// suits reports whether an action on a whole project includes a workload.
+func suits(action plan.Action, spec *workload.Spec) bool {
+	switch action {
+	case plan.Start:
+		return spec.Replicas > 0 || spec.StoppedReplicas > 0
+	case plan.Restart:
+		return spec.Schedule == ""
 	}
+	return true
+}
 
-	spec, err := workload.Decode(client.LiveValues(held)[0].Value)
-	if err != nil {
-		return true
-	}
-	return spec.Project == project && (include == nil || include(spec))
+// act starts or restarts the named workloads and projects.
+func act(ctx context.Context, a *client.App, action plan.Action, names []string, wait deploy.WaitFlags) error {
+	return a.With(func(s *client.Session) error {
+		keys, err := expandProjects(s, names, action)
+		if err != nil {
+			return err
+		}
+
+		_, err = deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(action, keys)}, deploy.Flags{Wait: wait})
+		return err
+	})
 }
 
 // StopCommand returns `colloid stop`.
 func StopCommand(a *client.App) *cobra.Command {
-	var wait WaitFlags
+	var wait deploy.WaitFlags
 	command := lifecycleCommand(a, &wait, &cobra.Command{
 		Use:   "stop NAME|PROJECT...",
 		Short: "Stop workloads and keep their configuration and volumes",
@@ -73,70 +92,35 @@ func StopCommand(a *client.App) *cobra.Command {
 their file starts them too. A Compose service stops once the services that depend on it have exited.`,
 		Example: "  colloid stop shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
-			keys, err := expandProjects(a, names, nil)
-			if err != nil {
-				return err
-			}
-
-			specs, err := fetchSpecs(a)
-			if err != nil {
-				return err
-			}
-
-			rest, err := stopDependants(command.Context(), a, specs, keys)
-			if err != nil {
-				return err
-			}
-			if err := editWorkloads(command.Context(), a, rest, WaitFlags{}, "stopping", markStopped); err != nil || !wait.Enabled {
-				return err
-			}
-
-			return a.With(func(s *client.Session) error { return wait.wait(command.Context(), a, s, keys) })
+			return a.With(func(s *client.Session) error { return stop(command.Context(), s, names, wait) })
 		},
 	})
 
-	command.Long = strings.Replace(command.Long, waitHelp, "The command returns once the instances are stopping. --wait waits until they have exited.", 1)
+	command.Long = strings.Replace(command.Long, deploy.WaitHelp, "The command returns once the instances are stopping. --wait waits until they have exited.", 1)
 	return command
 }
 
-// markStopped is the edit of `colloid stop`.
-func markStopped(_ int, spec *workload.Spec, _ *api.WorkloadStatus) error {
-	if spec.Replicas == 0 {
-		return errNoChange
+func stop(ctx context.Context, s *client.Session, names []string, wait deploy.WaitFlags) error {
+	keys, err := expandProjects(s, names, plan.Stop)
+	if err != nil {
+		return err
 	}
 
-	spec.StoppedReplicas = spec.Replicas
-	spec.StoppedEveryCell = spec.EveryCell
-	spec.Replicas = 0
-	spec.EveryCell = false
-	return nil
-}
-
-// markStarted reverses markStopped.
-func markStarted(_ int, spec *workload.Spec, _ *api.WorkloadStatus) error {
-	if spec.Replicas > 0 {
-		return errNoChange
+	rest, earlier := deploy.StopDependants(ctx, s, keys)
+	if earlier != nil && !errors.Is(earlier, deploy.ErrConflict) {
+		return earlier
 	}
 
-	spec.Replicas = spec.StoppedReplicas
-	spec.EveryCell = spec.StoppedEveryCell
-	spec.StoppedReplicas = 0
-	spec.StoppedEveryCell = false
-	return nil
-}
-
-// runsAgainOnStart reports whether a service has exited for good, or a job without a schedule has failed. w may be nil.
-func runsAgainOnStart(spec *workload.Spec, w *api.WorkloadStatus) bool {
-	if w == nil || spec.Schedule != "" {
-		return false
+	_, err = deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(plan.Stop, rest)}, deploy.Flags{})
+	if err := cmp.Or(err, earlier); err != nil {
+		return err
 	}
-
-	return w.State == api.WorkloadFailed || (w.State == api.WorkloadEnded && !spec.Job)
+	return wait.For(ctx, s, keys)
 }
 
 // StartCommand returns `colloid start`.
 func StartCommand(a *client.App) *cobra.Command {
-	var wait WaitFlags
+	var wait deploy.WaitFlags
 	return lifecycleCommand(a, &wait, &cobra.Command{
 		Use:   "start NAME|PROJECT...",
 		Short: "Start workloads that were stopped",
@@ -144,35 +128,14 @@ func StartCommand(a *client.App) *cobra.Command {
 and so does a job that has failed, or a stopped job of a Compose file.`,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
-			hasReplicas := func(spec *workload.Spec) bool { return spec.Replicas > 0 || spec.StoppedReplicas > 0 }
-			keys, err := expandProjects(a, names, hasReplicas)
-			if err != nil {
-				return err
-			}
-
-			return editWorkloads(command.Context(), a, keys, wait, starting, func(i int, spec *workload.Spec, w *api.WorkloadStatus) error {
-				if !hasReplicas(spec) {
-					return errors.New("it has 0 replicas and was not stopped\n  Use `colloid scale`.")
-				}
-				if spec.Replicas > 0 && runsAgainOnStart(spec, w) {
-					spec.Generation++
-					return nil
-				}
-
-				// Docker Compose runs a completed service again, and its dependants may rely on that.
-				isComposeJob := spec.Job && spec.DockerCompatible && spec.Schedule == ""
-				if spec.Replicas == 0 && isComposeJob {
-					spec.Generation++
-				}
-				return markStarted(i, spec, w)
-			})
+			return act(command.Context(), a, plan.Start, names, wait)
 		},
 	})
 }
 
 // RestartCommand returns `colloid restart`.
 func RestartCommand(a *client.App) *cobra.Command {
-	var wait WaitFlags
+	var wait deploy.WaitFlags
 	return lifecycleCommand(a, &wait, &cobra.Command{
 		Use:   "restart NAME|PROJECT... | WORKLOAD/INDEX",
 		Short: "Replace the instances of workloads, or run a job again",
@@ -192,23 +155,12 @@ replaces the replica in the meantime. Host policy must allow this, as for "collo
 				return restartReplica(command.Context(), a, names[0], wait)
 			}
 
-			keys, err := expandProjects(a, names, func(spec *workload.Spec) bool { return spec.Schedule == "" })
-			if err != nil {
-				return err
-			}
-
-			return editWorkloads(command.Context(), a, keys, wait, restarting, func(_ int, spec *workload.Spec, _ *api.WorkloadStatus) error {
-				if spec.Schedule != "" {
-					return errors.New("it runs on a schedule\n  Run it now with `colloid run -f FILE NAME`.")
-				}
-				spec.Generation++
-				return nil
-			})
+			return act(command.Context(), a, plan.Restart, names, wait)
 		},
 	})
 }
 
-func restartReplica(ctx context.Context, a *client.App, name string, wait WaitFlags) error {
+func restartReplica(ctx context.Context, a *client.App, name string, wait deploy.WaitFlags) error {
 	before, err := instances.Restart(ctx, a, name)
 	if err != nil {
 		return err
@@ -228,7 +180,7 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait WaitFl
 	return a.With(func(s *client.Session) error {
 		progress := a.NewProgress("", wait.Timeout)
 		err := s.Await(ctx, func() (bool, error) {
-			w, err := workloadStatus(s, before.Key)
+			w, err := deploy.WorkloadStatus(s, before.Key)
 			if err != nil || slices.ContainsFunc(w.Instances, isBack) {
 				return true, err
 			}

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/images"
 	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/operator"
 )
@@ -25,14 +26,13 @@ const resolveTimeout = 2 * time.Minute
 var architectures = []string{"amd64", "arm64"}
 
 // needsDigest reports whether the file names the image or module only by a tag or URL.
-func (d *Desired) needsDigest() bool {
+func (d *draft) needsDigest() bool {
 	return d.Spec.Runtime != workload.RuntimeProcess && d.Spec.ImageDigest == [32]byte{}
 }
 
 // resolveImages pins each image tag and module URL to a digest, so that all cells run the same image whenever they
-// start it. A single-architecture image restricts the workload to that architecture. stored holds the cluster's
-// workloads by key, and unsigned those of them that lack a valid signature.
-func resolveImages(a *client.App, tags *images.TagResolver, stored map[string]*workload.Spec, unsigned map[string]bool, all []Desired) error {
+// start it. A single-architecture image restricts the workload to that architecture.
+func resolveImages(a *client.App, tags *images.TagResolver, stored *client.Registers, all []draft) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 
@@ -44,14 +44,14 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored map[string]*w
 			continue
 		}
 
-		basis := cmp.Or(d.basis, d.Key)
-		if !unsigned[basis] && d.isUpToDate(ctx, a, stored[basis], tags) {
+		previous, isUnsigned := d.previous(stored)
+		if !isUnsigned && d.isUpToDate(ctx, a, previous, tags) {
 			d.pull = false
-			d.addNote("%s: %s is still %s", client.NameOf(d.Key), d.Spec.Image, images.Digest(stored[basis]))
+			d.addNote("%s: %s is still %s", d.Name(), d.Spec.Image, images.Digest(previous))
 		}
 
-		err := d.chooseImage(ctx, a, stored[basis], tags)
-		if err == nil && unsigned[basis] && !d.isPinnedAnew {
+		err := d.chooseImage(ctx, a, previous, tags)
+		if err == nil && isUnsigned && !d.isPinnedAnew {
 			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s\n"+
 				"  Apply with --pull or --build, or write that digest in the file if you trust it.", images.Digest(d.Spec))
 		}
@@ -60,7 +60,7 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored map[string]*w
 			if !errors.As(err, &f) || f.Code != exit.Usage {
 				code = exit.Failed
 			}
-			problems = append(problems, fmt.Sprintf("%s: %s: %v", d.Place, client.NameOf(d.Key), err))
+			problems = append(problems, fmt.Sprintf("%s: %s: %v", d.Place, d.Name(), err))
 		}
 	}
 
@@ -71,9 +71,20 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored map[string]*w
 	return nil
 }
 
+// previous returns the stored revision whose image the workload may keep, or nil. Of concurrent values it prefers one with the
+// same image line, so that resolving a conflict does not follow a tag that has moved.
+func (d *draft) previous(registers *client.Registers) (_ *workload.Spec, isUnsigned bool) {
+	stored := registers.Get(cmp.Or(d.basis, d.Key))
+	specs := client.SpecsIn(stored)
+	if len(specs) == 0 {
+		return nil, false
+	}
+	return specs[max(0, slices.IndexFunc(specs, d.hasImageLineOf))], stored.IsUnsigned
+}
+
 // isUpToDate reports whether a requested pull would change nothing, because the tag still names the stored revision's image.
 // Unlike a pull, this check does not count against the registry's rate limit.
-func (d *Desired) isUpToDate(ctx context.Context, a *client.App, previous *workload.Spec, tags *images.TagResolver) bool {
+func (d *draft) isUpToDate(ctx context.Context, a *client.App, previous *workload.Spec, tags *images.TagResolver) bool {
 	if !d.pull || !d.hasImageLineOf(previous) || !images.HasRegistry(d.Spec) || a.PushedImages().Find(d.Spec.Image) != nil {
 		return false
 	}
@@ -86,8 +97,8 @@ func (d *Desired) isUpToDate(ctx context.Context, a *client.App, previous *workl
 //
 // Unless the operator asks for a pull, only a changed image line changes the image. A tag that has moved must not upgrade
 // a database, and a name that someone else has loaded on a cell must not get this operator's signature.
-func (d *Desired) chooseImage(ctx context.Context, a *client.App, previous *workload.Spec, tags *images.TagResolver) (err error) {
-	name, image := client.NameOf(d.Key), d.Spec.Image
+func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *workload.Spec, tags *images.TagResolver) (err error) {
+	name, image := d.Name(), d.Spec.Image
 	isSameLine := d.hasImageLineOf(previous)
 
 	// This machine's own record of a push is the only source that needs no host's word.
@@ -132,8 +143,8 @@ func (d *Desired) chooseImage(ctx context.Context, a *client.App, previous *work
 }
 
 // choosePushed decides between the stored image and the one that this machine has pushed under the same name.
-func (d *Desired) choosePushed(record *client.PushedImage, previous *workload.Spec) error {
-	name := client.NameOf(d.Key)
+func (d *draft) choosePushed(record *client.PushedImage, previous *workload.Spec) error {
+	name := d.Name()
 	isNewer := !slices.Contains(record.Applied, cmp.Or(d.basis, d.Key))
 	switch {
 	case record.Digest == images.Digest(previous):
@@ -151,7 +162,7 @@ func (d *Desired) choosePushed(record *client.PushedImage, previous *workload.Sp
 }
 
 // hasImageLineOf reports whether the workload names the same image as its stored revision, which may be nil.
-func (d *Desired) hasImageLineOf(previous *workload.Spec) bool {
+func (d *draft) hasImageLineOf(previous *workload.Spec) bool {
 	if previous == nil || previous.ImageDigest == [32]byte{} {
 		return false
 	}
@@ -161,20 +172,19 @@ func (d *Desired) hasImageLineOf(previous *workload.Spec) bool {
 }
 
 // keepImage pins the workload like its stored revision.
-func (d *Desired) keepImage(previous *workload.Spec) (err error) {
+func (d *draft) keepImage(previous *workload.Spec) error {
 	d.Spec.ImageDigest, d.Spec.Architecture = previous.ImageDigest, previous.Architecture
 
-	isNewService := d.FromCompose && d.basis != "" && d.Replaces == ""
+	isNewService := d.Origin == plan.FromCompose && d.basis != "" && client.NameOf(d.basis) != d.Name()
 	if isNewService {
 		d.setImageVolumes(previous.ImageVolumes)
 	}
 
-	d.Encoded, err = workload.Encode(d.Spec)
-	return err
+	return d.Spec.Validate()
 }
 
 // pin stores the resolved digest and architecture in the spec.
-func (d *Desired) pin(r *operator.Resolved) error {
+func (d *draft) pin(r *operator.Resolved) error {
 	digits, _ := strings.CutPrefix(r.Digest, "sha256:")
 	raw, err := hex.DecodeString(digits)
 	if err != nil || len(raw) != len(d.Spec.ImageDigest) {
@@ -184,22 +194,27 @@ func (d *Desired) pin(r *operator.Resolved) error {
 
 	copy(d.Spec.ImageDigest[:], raw)
 	d.isPinnedAnew = true
-	d.note = fmt.Sprintf("%s: %s is sha256:%x", client.NameOf(d.Key), d.Spec.Image, raw)
+	note := fmt.Sprintf("%s: %s is sha256:%x", d.Name(), d.Spec.Image, raw)
 	if r.Loaded {
-		d.isPushed = true
-		d.note += ", pushed or loaded"
+		d.IsPushed = true
+		note += ", pushed or loaded"
 	}
+
+	wanted := d.Spec.Architecture
 	if err := d.chooseArchitecture(r.Architectures); err != nil {
 		return err
 	}
+	if d.Spec.Architecture != wanted {
+		note += fmt.Sprintf(", for %s only", d.Spec.Architecture)
+	}
 
+	d.addNote("%s", note)
 	d.setImageVolumes(r.Volumes)
-	d.Encoded, err = workload.Encode(d.Spec)
-	return err
+	return d.Spec.Validate()
 }
 
 // chooseArchitecture checks the image's architectures against the workload's.
-func (d *Desired) chooseArchitecture(offered []string) error {
+func (d *draft) chooseArchitecture(offered []string) error {
 	if len(offered) == 0 {
 		return nil
 	}
@@ -218,7 +233,6 @@ func (d *Desired) chooseArchitecture(offered []string) error {
 		return fmt.Errorf("image %s is available for %q, expected %s", d.Spec.Image, offered, strings.Join(architectures, " or "))
 	case wanted == "" && len(usable) == 1:
 		d.Spec.Architecture = usable[0]
-		d.note += fmt.Sprintf(", for %s only", usable[0])
 	}
 
 	return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/output"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -250,4 +251,21 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 	}
 
 	return err
+}
+
+// Addresses returns where clients reach some workloads: the URLs of their routes, and then their published ports.
+func Addresses(status *api.Status, list []api.WorkloadStatus) []string {
+	var urls, ports []string
+	for _, w := range list {
+		urls = append(urls, deploy.URLsOf(status, &w)...)
+		for _, i := range w.Instances {
+			if i.State == api.InstanceReady {
+				ports = append(ports, strings.Fields(publishedPorts(i))...)
+			}
+		}
+	}
+
+	// The shortest URL is usually the front page.
+	slices.SortStableFunc(urls, func(a, b string) int { return len(a) - len(b) })
+	return append(urls, ports...)
 }

@@ -1,22 +1,26 @@
 package workloads
 
 import (
-	"errors"
-	"strconv"
+	"bytes"
+	"context"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 )
 
 type resolveFlags struct {
-	file      string
-	variables []string
-	allowed   []string
-	take      int
-	seen      string
+	file       string
+	variables  []string
+	allowed    []string
+	take       int
+	seen       string
+	force, yes bool
 }
 
 // ResolveCommand returns `colloid resolve`.
@@ -29,6 +33,9 @@ func ResolveCommand(a *client.App) *cobra.Command {
 and waits for your choice. Use --take with a number from "colloid status" to keep one value, or --from-file to
 supply a new value. The replaced values are printed in full on standard error.
 
+The chosen value must pass the checks of "colloid apply" against each value that it replaces. With --from-file, the
+change is also recorded as a release.
+
 KEY is the name of the workload, or another key that status lists as a conflict. With --seen, the command fails if
 the values have changed since status printed that digest.`,
 		Example:           "  colloid resolve web --take 2\n  colloid resolve web --from-file web.colloid",
@@ -38,7 +45,7 @@ the values have changed since status printed that digest.`,
 			if (flags.file != "") == command.Flags().Changed("take") {
 				return exit.Errorf(exit.Usage, "specify either --take N or --from-file FILE")
 			}
-			return a.With(func(s *client.Session) error { return resolveConflict(a, s, arguments[0], flags) })
+			return a.With(func(s *client.Session) error { return resolveConflict(command.Context(), a, s, arguments[0], flags) })
 		},
 	}
 
@@ -48,10 +55,12 @@ the values have changed since status printed that digest.`,
 	registerAllowed(command, &flags.allowed)
 	command.Flags().IntVar(&flags.take, "take", 0, "keep value `N`, as numbered by colloid status")
 	command.Flags().StringVar(&flags.seen, "seen", "", "`DIGEST` of the values the choice is based on")
+	command.Flags().BoolVar(&flags.force, "force", false, "resolve despite a changed volume mount or a suspicious VIP")
+	command.Flags().BoolVarP(&flags.yes, "yes", "y", false, "do not ask before turning off a volume's failover")
 	return command
 }
 
-func resolveConflict(a *client.App, s *client.Session, name string, flags resolveFlags) error {
+func resolveConflict(ctx context.Context, a *client.App, s *client.Session, name string, flags resolveFlags) error {
 	key, err := s.FullKey(name)
 	if err != nil {
 		return err
@@ -67,7 +76,7 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 			return exit.Errorf(exit.Conflict, "%s is no longer in conflict\n  See `%s`.",
 				client.NameOf(key), cmdline.Format("colloid get %s", client.NameOf(key)))
 		}
-		adviseConflict(a, entries)
+		deploy.AdviseOnConflict(a, entries)
 		return exit.Errorf(exit.Conflict, "%s has changed since it was shown (now %s)", client.NameOf(key), entries.Digest)
 	}
 
@@ -75,66 +84,61 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 		return exit.Errorf(exit.Failed, "%s is not in conflict\n  Change it with `colloid apply`.", client.NameOf(key))
 	}
 
-	chosen, err := chooseValue(a, s, entries, flags)
+	_ = s.Reveal(entries) // only for showReplaced
+	if flags.file != "" {
+		return flags.resolveFromFile(ctx, s, entries)
+	}
+
+	if flags.take < 1 || flags.take > len(entries.Entries) {
+		deploy.AdviseOnConflict(a, entries)
+		return exit.Errorf(exit.Usage, "--take %d: %s has values 1 to %d", flags.take, client.NameOf(key), len(entries.Entries))
+	}
+
+	choice := plan.Edit{Key: key, Action: plan.Take, Value: flags.take - 1}
+	goal := plan.Goal{Edits: []plan.Edit{choice}, Resolves: entries.Digest, Force: flags.force}
+	if _, err := deploy.Commit(ctx, s, goal, deploy.Flags{Yes: flags.yes}); err != nil {
+		return err
+	}
+
+	showReplaced(a, entries, entries.Entries[choice.Value].Value)
+	return nil
+}
+
+// resolveFromFile applies one workload of a file in place of its concurrent values.
+func (f resolveFlags) resolveFromFile(ctx context.Context, s *client.Session, entries *client.Stored) error {
+	name := client.NameOf(entries.Key)
+	files := fileFlags{files: []string{f.file}, variables: f.variables, allowed: f.allowed}
+	all, _, err := loadFiles(s.App, files)
 	if err != nil {
 		return err
 	}
 
-	_ = s.Reveal(entries) // only for showReplaced
-
-	var changed *client.ChangedError
-	err = s.Write(client.Change{Basis: entries, Value: chosen, IsOriginal: flags.file != ""})
-	if errors.As(err, &changed) {
-		adviseConflict(a, changed.Now)
-		return exit.Errorf(exit.Conflict, "%s was modified concurrently\n  Review its values and choose again.", client.NameOf(key))
+	all = slices.DeleteFunc(all, func(d draft) bool { return d.Name() != name })
+	if len(all) == 0 {
+		return exit.Errorf(exit.Usage, "%q has no block for %s", f.file, name)
 	}
+
+	goal, sources, err := files.complete(s, all)
 	if err != nil {
-		return s.Explain(key, err)
+		return err
 	}
+	goal.Resolves = entries.Digest
+	goal.Force = f.force
 
-	showReplaced(a, entries, string(chosen))
-	reportWorkload(a, key, "resolved")
-	return nil
-}
-
-// chooseValue returns the bytes to write, none for a deletion.
-func chooseValue(a *client.App, s *client.Session, entries *client.Stored, flags resolveFlags) ([]byte, error) {
-	if flags.file == "" {
-		if flags.take < 1 || flags.take > len(entries.Entries) {
-			adviseConflict(a, entries)
-			return nil, exit.Errorf(exit.Usage, "--take %d: %s has values 1 to %d", flags.take, client.NameOf(entries.Key),
-				len(entries.Entries))
-		}
-
-		v := entries.Entries[flags.take-1]
-		if v.Deleted {
-			return nil, nil
-		}
-
-		return v.Value, nil
+	d := deploy.Deployment{Sources: sources, File: files.inRepository(), Summary: "resolve " + name}
+	d.Yes = f.yes
+	d.Wait.Timeout = fillTimeout
+	d.Preview = func(c *deploy.Change) (mustAsk bool, err error) {
+		showReplaced(s.App, entries, c.Steps[0].Encoded) // now, because the command can still fail after its write
+		return false, nil
 	}
-
-	all, _, err := loadFiles(a, fileFlags{files: []string{flags.file}, variables: flags.variables, allowed: flags.allowed})
-	if err != nil {
-		return nil, err
-	}
-
-	for _, d := range all {
-		if d.Key == entries.Key {
-			if err := d.digestEnvironment(s); err != nil {
-				return nil, err
-			}
-			return d.Encoded, d.storeEnvironment(s)
-		}
-	}
-
-	return nil, exit.Errorf(exit.Usage, "%s has no block for %s", strconv.Quote(flags.file), client.NameOf(entries.Key))
+	return d.Run(ctx, s, goal)
 }
 
 // showReplaced prints the discarded values so that the operator can recover them.
-func showReplaced(a *client.App, entries *client.Stored, chosen string) {
+func showReplaced(a *client.App, entries *client.Stored, chosen []byte) {
 	for _, v := range entries.Entries {
-		if string(v.Value) == chosen || v.Deleted {
+		if bytes.Equal(v.Value, chosen) || v.Deleted {
 			continue
 		}
 		text, err := client.FormatValue(entries.Key, v)

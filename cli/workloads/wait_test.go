@@ -5,17 +5,17 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/test/clitest"
 )
 
 func TestWaitFailsForAnUnhealthyServiceOnceNothingElseIsStarting(t *testing.T) {
-	original := workloads.Tolerance["unhealthy"]
-	workloads.Tolerance["unhealthy"] = time.Nanosecond
-	t.Cleanup(func() { workloads.Tolerance["unhealthy"] = original })
+	original := deploy.Tolerance["unhealthy"]
+	deploy.Tolerance["unhealthy"] = time.Nanosecond
+	t.Cleanup(func() { deploy.Tolerance["unhealthy"] = original })
 
 	for database, want := range map[api.WorkloadState]int{api.WorkloadOK: exit.NeedsOperator, api.WorkloadStarting: exit.Failed} {
 		d := clitest.New(t)

@@ -59,11 +59,10 @@ var unfuzzed = map[string]string{
 	"internal/debugsock Call":  "passes its input to encoding/json",
 	"internal/debugsock serve": "passes root's input to encoding/json",
 
-	"cli/client PushedImages.Find":  "passes its input to encoding/json",
-	"cli/images Load":               "copies bytes unparsed",
-	"cli/workloads readForDeletion": "passes its input to workload.Decode",
-	"cli/client PropertiesOf":       "reads what the same process has encoded",
-	"cli/workloads ReadHistory":     "passes its input to encoding/json",
+	"cli/client PushedImages.Find": "passes its input to encoding/json",
+	"cli/images Load":              "copies bytes unparsed",
+	"cli/client PropertiesOf":      "reads what the same process has encoded",
+	"cli/deploy ReadHistory":       "passes its input to encoding/json",
 
 	"cli/compose noFiles.Load": "refuses every path",
 

@@ -83,12 +83,13 @@ var layers = [][]string{
 	{"cli/filetree"},
 	{"cli/compose"},
 	{"addons/console"},
-	{"cli/output"},
+	{"cli/output", "cli/plan"},
 	{"cli/exit"},
 	{"cli/clusterfile", "cli/client/relay"},
 	{"cli/client"},
 	{"cli/contexts", "cli/host", "cli/instances", "cli/network", "cli/volumes"},
 	{"cli/images"},
+	{"cli/deploy"},
 	{"cli/workloads", "cli/security"},
 	{"cli/backups", "cli/cluster"},
 	{"cli/restore"},
@@ -197,7 +198,7 @@ var pure = []string{
 	"meshd/mesh/identity", "meshd/cell/membership", "meshd/mesh/session", "meshd/report/observer", "internal/control/ledger",
 	"meshd/mesh/transport", "meshd/cell/lifecycle", "internal/ratelimit", "meshd/volumes/snapshot",
 	"meshd/mesh/stream", "meshd/cell/restart", "meshd/report/events", "meshd/cell/labels", "meshd/report/notify", "meshd/daemon/apiserver/watch", "meshd/cell/admission", "meshd/workloads",
-	"meshd/cell", "meshd/controller", "meshd/report/health", "meshd/workloads/blobs", "meshd/daemon/assembly",
+	"meshd/cell", "meshd/controller", "meshd/report/health", "meshd/workloads/blobs", "meshd/daemon/assembly", "cli/plan",
 }
 
 // notPure lists the subpackages of pure packages that do I/O for them.

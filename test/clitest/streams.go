@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"regexp"
+	"slices"
 	"time"
 
 	"colloid.net/internal/control/protocol"
@@ -86,7 +87,7 @@ func (c *Cluster) streamReply(host string, open api.StreamOpen, request *volumep
 		return data.Bytes()
 
 	case open.Kind == api.StreamBackup && open.Name == api.BackupList:
-		backup := api.Backup{ID: "b1", Cluster: ClusterID.String(), Time: time.Unix(1e9, 0).UTC(), Projects: []string{"saved"}}
+		backup := api.Backup{ID: "b1", Cluster: ClusterID.String(), Time: time.Unix(1e9, 0).UTC(), Projects: c.savedProjects()}
 		text, _ := jsonReply(c, host, "backups", []api.Backup{backup})
 		return api.AppendReply(nil, text)
 
@@ -137,3 +138,13 @@ func (c *Cluster) answerAsMember(host, path string, body []byte) ([]byte, error)
 }
 
 var volatileField = regexp.MustCompile(`(?i)"(nonce|stamp)":"\w+"`)
+
+// savedProjects returns the projects in the cluster's one backup.
+func (c *Cluster) savedProjects() (projects []string) {
+	for _, d := range c.Backup {
+		if project := DecodeOnce(d.Spec).ProjectName(d.Key); !slices.Contains(projects, project) {
+			projects = append(projects, project)
+		}
+	}
+	return projects
+}

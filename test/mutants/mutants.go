@@ -133,21 +133,21 @@ var mutants = []mutant{
 	},
 	{
 		name:  "distance-means-snapshots",
-		file:  "cli/workloads/commit_price.go",
+		file:  "cli/plan/commit_price.go",
 		edits: []edit{{"p.usual <= workload.SyncRoundTripMax", "p.usual <= workload.NearRoundTrip"}},
-		suite: suite{"cli/workloads", "TestDistanceSetsThePriceOfAVolume"},
+		suite: suite{"cli/plan", "TestDistanceSetsThePriceOfAVolume"},
 	},
 	{
 		name:  "distance-replicas-must-run-the-workload",
-		file:  "cli/workloads/replication.go",
+		file:  "cli/plan/replication.go",
 		edits: []edit{{"replicas, owners := replicaCells(status),", "replicas, owners := g.ownerCells(status),"}},
-		suite: suite{"cli/workloads", "TestDistanceSetsThePriceOfAVolume"},
+		suite: suite{"cli/plan", "TestDistanceSetsThePriceOfAVolume"},
 	},
 	{
 		name:  "distance-two-hosts-are-told-to-edit-policy",
-		file:  "cli/client/cells.go",
+		file:  "cli/plan/replication.go",
 		edits: []edit{{"if hosts < 3 {", "if hosts < 0 {"}},
-		suite: suite{"cli/workloads", "TestTheKindOfANewVolume"},
+		suite: suite{"cli/plan", "TestTheKindOfANewVolume"},
 	},
 	{
 		name: "distance-join-uses-only-the-first-address",

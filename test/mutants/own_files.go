@@ -2,7 +2,7 @@ package main
 
 var (
 	hostPaths    = suite{"runnerd/hostpath", "Test"}
-	policyAdvice = suite{"cli/workloads", "TestAdvice|TestPathKeeps"}
+	policyAdvice = suite{"cli/deploy", "TestAdvice"}
 	pathPolicy   = suite{"runnerd/policy", "TestAdviceGrants|TestHostOffersHundreds"}
 	mountNames   = suite{"internal/hostaccess", "TestOwnDirectories"}
 	hostImports  = suite{"cli/volumes", "TestImport|TestDataIsRead"}
@@ -102,13 +102,13 @@ var ownFileMutants = []mutant{
 	},
 	{
 		name:  "own-advice-asks-for-dangerous-access",
-		file:  "cli/workloads/advice.go",
+		file:  "cli/deploy/advice.go",
 		edits: []edit{{"cmp.Or(m.Danger(), m.danger)", "m.danger"}},
 		suite: policyAdvice,
 	},
 	{
 		name:  "own-advice-ignores-the-host",
-		file:  "cli/workloads/advice.go",
+		file:  "cli/deploy/advice.go",
 		edits: []edit{{"cmp.Or(m.Danger(), m.danger)", "m.Danger()"}},
 		suite: policyAdvice,
 	},

@@ -34,7 +34,7 @@ var projectMutants = []mutant{
 	},
 	{
 		name:  "project-wait-ignores-probes",
-		file:  "cli/workloads/wait_answers.go",
+		file:  "cli/deploy/wait_answers.go",
 		edits: []edit{{"route.Probe.State == api.ProbeOK", "true"}},
 		suite: suite{"cli/workloads", "TestWaitNeedsAProbeThatSucceeds"},
 	},
@@ -52,13 +52,13 @@ var projectMutants = []mutant{
 	},
 	{
 		name:  "project-wait-hides-a-failing-job",
-		file:  "cli/workloads/wait_progress.go",
+		file:  "cli/deploy/wait_progress.go",
 		edits: []edit{{"return !r.first.IsZero()", "return false"}},
 		suite: suite{"cli/workloads", "TestWaitSaysWhatItWaitsFor"},
 	},
 	{
 		name:  "project-wait-hides-the-deadline",
-		file:  "cli/workloads/wait_progress.go",
+		file:  "cli/deploy/wait_progress.go",
 		edits: []edit{{"len(left) == 0", "true"}},
 		suite: suite{"cli/workloads", "TestWaitSaysWhatItWaitsFor"},
 	},

@@ -1,0 +1,240 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
+	"colloid.net/internal/cmdline"
+	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
+)
+
+// checkTimeout is how long one host may take to compare one workload with its policy.
+const checkTimeout = 5 * time.Second
+
+// policyReview compares workloads with the policies of the hosts.
+//
+// The hosts only say which of a workload's needs they lack. The statements come from the workload, so that a compromised
+// host cannot add any to the command.
+type policyReview struct {
+	app     *client.App
+	session *client.Session
+
+	status *api.Status // nil until a workload needs more than the first host's answer
+	others []*client.Session
+
+	missing []missingNeed
+	// isBlocked is set if a workload can run on no host.
+	isBlocked bool
+}
+
+// missingNeed is a statement to add to the policy of one host or, if host is "", of all.
+type missingNeed struct {
+	hostaccess.Need
+	host string
+
+	danger string // a host's reason against granting the path
+}
+
+// answer is one host's answer about one workload.
+type answer struct {
+	operator.Reply
+	host *client.Session
+}
+
+// ReviewPolicy prints everything that the workloads need from host policy, as one command. It reports whether a
+// workload is known to be unable to run until then.
+func ReviewPolicy(ctx context.Context, s *client.Session, steps []*plan.Step) (isBlocked bool) {
+	r := &policyReview{app: s.App, session: s}
+	for _, st := range steps {
+		r.review(ctx, st)
+	}
+
+	for _, line := range policyAdvice(r.missing) {
+		r.app.Talk("%s", line)
+	}
+	return r.isBlocked
+}
+
+func (r *policyReview) review(ctx context.Context, st *plan.Step) {
+	spec, _ := workload.Join(st.Spec, st.Launch) // validated before it was split
+	answers := r.ask(ctx, st, r.session)
+	if len(answers) == 0 { // apply also works without runnerd
+		return
+	}
+
+	first := answers[0]
+	if len(first.Lacks) == 0 && first.Denial != "" {
+		r.app.Talk("warning: %s cannot run on hosts with this host's runnerd.policy: %s", client.NameOf(st.Key), first.Denial)
+	}
+	if len(first.Lacks) == 0 && len(spec.DataMounts()) == 0 {
+		return
+	}
+	if err := r.findOthers(); err != nil {
+		r.app.Talk("warning: cannot compare %s with host policy: %v", client.NameOf(st.Key), err)
+		return
+	}
+
+	var eligible []string
+	for _, cell := range r.status.Cells {
+		if cell.State != api.MemberGone && plan.CouldRun(&cell, spec) {
+			eligible = append(eligible, cell.ID)
+		}
+	}
+
+	answers = append(answers, r.ask(ctx, st, r.others...)...)
+	relevant := slices.DeleteFunc(slices.Clone(answers), func(v answer) bool { return !slices.Contains(eligible, r.cellOf(v)) })
+	for _, v := range relevant {
+		r.reviewPaths(spec, v)
+	}
+
+	// An operator may well grant a device on one host only. A share on one host is of no use.
+	canRun := slices.ContainsFunc(relevant, func(v answer) bool { return len(v.Lacks) == 0 })
+	usesShare := slices.ContainsFunc(spec.HostMounts, func(m workload.HostMount) bool { return m.Share != "" })
+	if len(relevant) == 0 || (canRun && !usesShare) {
+		return
+	}
+
+	isCertain := !canRun && len(relevant) == len(eligible)
+	r.isBlocked = r.isBlocked || (isCertain && spec.Replicas > 0)
+	for _, need := range hostaccess.Needs(spec) {
+		if need.Keyword == hostaccess.PortMin { // every host publishes the port
+			r.add(need, answers, true)
+		} else {
+			r.add(need, relevant, !spec.IsTiedToHost() && len(relevant) == len(answers))
+		}
+	}
+}
+
+// reviewPaths reports what a host has found at the paths that a workload mounts.
+func (r *policyReview) reviewPaths(spec *workload.Spec, v answer) {
+	cell := r.cellOf(v)
+	for _, m := range spec.DataMounts() {
+		problem := v.Paths[m.Path]
+		switch {
+		case problem.Kind == "" || problem.Kind == operator.PathSensitive:
+			continue
+		case problem.Kind == operator.PathNew && m.IsOfEarlierHost(cellNumber(cell)):
+			problem.Text = m.Path + " is missing, and the host has been reinstalled or replaced; the service waits until you " +
+				"restore or create that path"
+		}
+
+		r.app.TalkOnce("warning: %s: %s", client.HostOf(r.status, cell), problem.Text)
+	}
+}
+
+// hostName returns the host's name in the cluster file, or "" for this machine.
+func (v answer) hostName() string {
+	destination, _ := v.host.Destination()
+	destination.User = ""
+	return destination.String()
+}
+
+// add records a need for the hosts that lack it. With mayShare, a need that all of them lack is recorded for every host.
+func (r *policyReview) add(need hostaccess.Need, answers []answer, mayShare bool) {
+	lacking := slices.DeleteFunc(slices.Clone(answers), func(v answer) bool { return !slices.Contains(v.Lacks, need.Statement()) })
+	for _, v := range lacking {
+		if problem := v.Paths[need.Name]; need.Keyword == hostaccess.Path && problem.Kind == operator.PathSensitive {
+			r.missing = append(r.missing, missingNeed{Need: need, danger: problem.Text})
+			return
+		}
+	}
+
+	if mayShare && len(lacking) == len(answers) {
+		r.missing = append(r.missing, missingNeed{Need: need})
+		return
+	}
+
+	for _, v := range lacking {
+		r.missing = append(r.missing, missingNeed{Need: need, host: v.hostName()})
+	}
+}
+
+func (r *policyReview) cellOf(v answer) string { return cmp.Or(v.host.Cell(), r.status.Cell.ID) }
+
+func (r *policyReview) findOthers() error {
+	if r.status != nil {
+		return nil
+	}
+
+	status, err := r.session.Status(false)
+	if err != nil {
+		return err
+	}
+
+	r.status = status
+	r.others = slices.Collect(r.session.Witnesses())
+	return nil
+}
+
+// ask returns the answers of the hosts that answer.
+func (r *policyReview) ask(ctx context.Context, st *plan.Step, hosts ...*client.Session) (answers []answer) {
+	request := operator.Request{Operation: operator.OperationCheck, Spec: st.Encoded, Launch: st.Launch}
+	for _, host := range hosts {
+		send := r.app.Runnerd
+		if host != r.session {
+			send = host.Relay.Runnerd
+		}
+
+		v := answer{host: host}
+		limited, cancel := context.WithTimeout(ctx, checkTimeout)
+		err := send(limited, request, nil, func(reply operator.Reply) {
+			if !reply.Done {
+				v.Reply = reply
+			}
+		})
+		cancel()
+
+		if err == nil {
+			answers = append(answers, v)
+		}
+	}
+	return answers
+}
+
+// policyAdvice returns the lines that tell the operator how to meet the needs.
+func policyAdvice(missing []missingNeed) (lines []string) {
+	var safe []missingNeed
+	for _, m := range missing {
+		if danger := cmp.Or(m.Danger(), m.danger); danger != "" {
+			lines = append(lines, "warning: host policy does not allow a "+string(m.Keyword)+", and Colloid advises against granting it: "+danger)
+			continue
+		}
+
+		if !slices.Contains(safe, m) {
+			safe = append(safe, m)
+		}
+	}
+	lines = output.Group(lines...)
+
+	var statements []string
+	for _, m := range safe {
+		covers := func(other missingNeed) bool {
+			return other != m && (other.host == "" || other.host == m.host) && other.Covers(m.Need)
+		}
+		if !slices.ContainsFunc(safe, covers) {
+			statements = append(statements, strings.TrimPrefix(m.host+": "+m.Statement(), ": "))
+		}
+	}
+	if len(statements) == 0 {
+		return lines
+	}
+
+	return append(lines, "warning: host policy does not allow everything that these workloads need. To review and grant it, run:",
+		"  "+cmdline.Format("colloid cluster policy add runnerd %s", statements))
+}
+
+// cellNumber parses the ID of a cell. It returns 0 for an invalid ID.
+func cellNumber(id string) uint64 {
+	number, _ := strconv.ParseUint(id, 16, 64)
+	return number
+}

@@ -1,0 +1,135 @@
+package deploy
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// Deployment follows one apply, rollback or restore from its plan to its result.
+type Deployment struct {
+	Flags
+	// Sources has the scanned directories that may fill volumes.
+	Sources Sources
+	// Preview, if set, shows the plan in the command's own words, also for a dry run. It reports whether to ask for confirmation.
+	Preview func(*Change) (mustAsk bool, err error)
+
+	Summary    string // replaces the list of changes
+	RollbackTo uint32 // see api.Release
+	Commit     string
+	File       string // a file whose git repository has the commit, or ""
+
+	Steps     []*plan.Step
+	removed   []string // keys that the command deletes
+	Status    *api.Status
+	Histories map[string]*History // by project; like status, from before the writes
+	ids       map[string]string   // by project, of the releases for which snapshots were taken
+	unsaved   []string            // the projects of which some volume got no snapshot
+}
+
+// Run takes the cluster to a goal, and records a release of each project that changes.
+func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal) error {
+	if d.DryRun {
+		c, _, err := d.review(ctx, s, goal)
+		if err != nil || d.Preview != nil {
+			return err
+		}
+		return c.PrintDryRun(d.Format)
+	}
+
+	var c *Change
+	var filler *volumes.Filler
+	err := s.Atomically(func() (err error) {
+		c, filler, err = d.review(ctx, s, goal)
+		if err != nil {
+			return err
+		}
+
+		// A workload that gains a volume stays at its old revision until that volume is complete.
+		if err := filler.FillExisting(ctx, s); err != nil {
+			return err
+		}
+		if err := d.begin(ctx, c); err != nil {
+			return err
+		}
+		return c.write()
+	})
+	if err != nil {
+		return err
+	}
+
+	c.NoteKeptVolumes()
+	if err := d.Record(s); err != nil {
+		return err
+	}
+	if err := filler.FillRemaining(ctx, s); err != nil {
+		return err
+	}
+	return d.Finish(ctx, s, d.Wait)
+}
+
+// review returns the plan once the planner, the operator and the hosts have accepted it.
+func (d *Deployment) review(ctx context.Context, s *client.Session, goal plan.Goal) (*Change, *volumes.Filler, error) {
+	c, err := Prepare(s, goal)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	mustAsk := false
+	if d.Preview != nil {
+		mustAsk, err = d.Preview(c)
+		if err != nil {
+			return nil, nil, err
+		}
+	}
+	if err := c.Review(d.Flags, mustAsk); err != nil {
+		return nil, nil, err
+	}
+
+	filler := c.Filler(d.Sources, d.Wait.Timeout)
+	return c, filler, d.checkHosts(ctx, s, c.Steps, filler)
+}
+
+// checkHosts reports at once everything that the workloads still need from the hosts: their policy, and the data to import.
+func (d *Deployment) checkHosts(ctx context.Context, s *client.Session, steps []*plan.Step, filler *volumes.Filler) error {
+	isBlocked := ReviewPolicy(ctx, s, steps)
+	if d.DryRun {
+		return nil
+	}
+
+	problems := filler.CheckImports(ctx, s)
+	if len(problems) > 0 {
+		return exit.Rejected(output.Group(problems...)...)
+	}
+
+	// Otherwise the workloads are written, and start as soon as the policy allows them.
+	wouldWait := d.Wait.Enabled || slices.ContainsFunc(filler.Pending, func(fill *volumes.Fill) bool { return fill.IsNew && fill.IsAwaited })
+	if isBlocked && wouldWait {
+		return exit.Errorf(exit.Failed, "nothing was written, because no host would run the workloads\n"+
+			"  Change host policy, and repeat the command.")
+	}
+	return nil
+}
+
+// Sources holds the scanned content of each [plan.Source] of a goal.
+type Sources map[workload.Fill]*volumes.Fill
+
+// Filler returns the filler for the plan's volumes that get their first data from directories.
+func (c *Change) Filler(sources Sources, timeout time.Duration) *volumes.Filler {
+	filler := &volumes.Filler{App: c.session.App, Timeout: timeout}
+	for _, planned := range c.Fills {
+		fill := *sources[planned.Source]
+		fill.Group = planned.Group
+		fill.Use = planned.Use
+		filler.Pending = append(filler.Pending, &fill)
+	}
+	return filler
+}

@@ -1,0 +1,119 @@
+package plan
+
+import (
+	"slices"
+
+	"colloid.net/internal/workload"
+)
+
+// Goal is the state that a command asks for. Workloads that it does not name stay as they are.
+type Goal struct {
+	// Workloads get a whole new definition.
+	Workloads []Desired
+	// Edits change workloads that exist.
+	Edits []Edit
+	// Delete has the keys of the workloads to delete. They need not exist.
+	Delete []string
+	// Orphans has the keys of the workloads that stay, although their project no longer defines them.
+	Orphans []string
+
+	// Force overrides the refusals that an operator may know better about, and overwrites concurrent changes.
+	Force bool
+	// Resolves is the digest of the concurrent values that the operator has seen, and that the goal's one workload replaces.
+	Resolves string
+	// RestoresData says that the workloads return together with their data.
+	RestoresData bool
+	// DeletesData says that the volumes of the deleted workloads are deleted next.
+	DeletesData bool
+	// CopyOf is the project whose data the workloads start with, or "".
+	CopyOf string
+}
+
+// Keys returns the keys that the goal may write or delete.
+func (g Goal) Keys() []string {
+	keys := slices.Clone(g.Delete)
+	for _, d := range g.Workloads {
+		keys = append(keys, d.Key)
+	}
+	for _, e := range g.Edits {
+		keys = append(keys, e.Key)
+	}
+	return keys
+}
+
+// Origin says where a definition comes from.
+type Origin int
+
+// Origins of a definition.
+const (
+	FromFile    Origin = iota // a native file, or the command line
+	FromCompose               // a service of a Compose file
+	FromBackup
+	FromCluster // a release, or the stored workload
+)
+
+// isFile reports whether the operator has just written the definition, which then leaves choices to the planner.
+func (o Origin) isFile() bool { return o == FromFile || o == FromCompose }
+
+// Desired is the definition of one workload.
+type Desired struct {
+	Key string
+	// Spec is the head that [workload.Split] returns, with the digests of its image and environment. Its state counts only
+	// if the workload does not exist.
+	Spec   *workload.Spec
+	Origin Origin
+	Place  string // for messages, such as file:line
+	Notes  []Note
+
+	Environment []byte   // the secrets and files in plaintext, or nil
+	Launch      []byte   // the settings that workload.Split has moved out of Spec
+	Base        [32]byte // the digest of a stored environment that Environment extends, or zero
+
+	IsInspected bool // the image's configuration has been read, so Spec.ImageVolumes is complete
+	IsPushed    bool // no registry has the image
+
+	Mounts       []string          // the paths at which the file mounts anything
+	Sources      map[string]Source // by the name of the volume
+	AwaitsImport bool              // the workload must not start on a new volume before an import
+	// UnreadGroups lists the unused volume groups that may have the data of a workload whose own group is new.
+	UnreadGroups []string
+	// Duplicates is the key of the service whose own program a one-off job runs, or "".
+	Duplicates string
+}
+
+// Source is the directory or file that has the first content of a volume.
+type Source struct {
+	workload.Fill
+	IsMissing   bool  // there is nothing to copy
+	IsLocalFile bool  // it is a file on the operator's machine
+	Err         error // why it cannot be read
+}
+
+// Action is a change that needs no definition.
+type Action int
+
+// The actions of an [Edit].
+const (
+	Scale   Action = iota // set the number of replicas
+	Stop                  // scale to 0, and remember the number of replicas
+	Start                 // undo Stop, or run again what has exited
+	Resume                // undo Stop, without repeating a job that has completed
+	Restart               // replace the instances
+	Take                  // keep one of the concurrent values; see Goal.Resolves
+)
+
+// Edit is an action on a stored workload.
+type Edit struct {
+	Key      string
+	Action   Action
+	Replicas uint16 // for Scale
+	Value    int    // for Take: an index of the key's entries
+}
+
+// Edits returns the same action for each key.
+func Edits(action Action, keys []string) (edits []Edit) {
+	for _, key := range keys {
+		edits = append(edits, Edit{Key: key, Action: action})
+	}
+	return edits
+}

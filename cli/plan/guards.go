@@ -1,0 +1,201 @@
+package plan
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"colloid.net/internal/cmdline"
+	"colloid.net/ipc/api"
+)
+
+// A guard looks for one kind of trouble in each step of a plan.
+type guard struct {
+	code  Code
+	level Level
+	// concerns selects the steps. A guard that refuses looks only at changes, so an existing fault blocks no stop.
+	concerns func(*Step) bool
+	// check returns a message for each fault.
+	check func(*planner, *Step) []string
+	// part is the subject of a note, or nil.
+	part Part
+
+	yieldsToForce bool
+	// sparesRestores is set if the trouble cannot arise when the data returns too, or must not keep it from returning. A restore
+	// may precede the hosts and the other projects that its workloads name.
+	sparesRestores bool
+}
+
+var guards = []guard{
+	{code: CodeUnsigned, level: LevelRefuse, concerns: isWritten, check: checkSigned},
+	{code: CodeOtherProject, level: LevelRefuse, concerns: isRedefined, check: checkProject},
+	{code: CodeWouldWait, level: LevelRefuse, concerns: isOnlyScaled, check: checkCanStart, yieldsToForce: true, sparesRestores: true},
+
+	// These changes are valid but probably typos, and no health check would notice their damage.
+	{code: CodeMountChanged, level: LevelRefuse, concerns: isRedefined, check: checkMounts, yieldsToForce: true, sparesRestores: true},
+	{code: CodeDataHidden, level: LevelRefuse, concerns: isRedefined, check: checkHiddenData, yieldsToForce: true, sparesRestores: true},
+	{code: CodeHostChanged, level: LevelRefuse, concerns: isRedefined, check: checkHostMounts, yieldsToForce: true, sparesRestores: true},
+	{code: CodeFileReplaced, level: LevelRefuse, concerns: isRedefined, check: checkFiles, yieldsToForce: true, sparesRestores: true},
+	{code: CodeVIPTarget, level: LevelRefuse, concerns: isRedefined, check: checkTargets, yieldsToForce: true, sparesRestores: true},
+	{code: CodeAuthService, level: LevelRefuse, concerns: isRedefined, check: checkAuthServices, yieldsToForce: true, sparesRestores: true},
+	{code: CodeDataLeft, level: LevelRefuse, concerns: isRedefined, check: checkKindChange, yieldsToForce: true},
+	{code: CodeUnreadGroup, level: LevelRefuse, concerns: isRedefined, check: checkUnreadGroups, yieldsToForce: true},
+
+	{code: CodeSecondWriter, level: LevelRefuse, concerns: isRedefined, check: checkSecondWriter},
+	{code: CodeOrphanWrites, level: LevelRefuse, concerns: isRedefined, check: checkOrphans},
+	{code: CodeImportInUse, level: LevelRefuse, concerns: always, check: checkImportsAreIdle},
+	{code: CodeUnknownHost, level: LevelRefuse, concerns: isRedefined, check: checkHostNames, sparesRestores: true},
+	{code: CodeRouteTaken, level: LevelRefuse, concerns: isRedefined, check: checkRoutes},
+	{code: CodeVIPTaken, level: LevelRefuse, concerns: isRedefined, check: checkVIPs},
+	{code: CodeGroupPort, level: LevelRefuse, concerns: isRedefined, check: checkGroupPorts},
+	{code: CodePortTaken, level: LevelRefuse, concerns: addsPort, check: checkPorts},
+
+	{code: CodeFailoverLost, level: LevelAsk, concerns: isRedefined, check: checkFailover},
+	{code: CodeSourceNetwork, level: LevelAsk, concerns: isRedefined, check: checkSourceNetworks},
+
+	{code: CodeVolumeRemoved, concerns: isRedefined, check: noteRemovedVolumes, sparesRestores: true},
+	{code: CodeUnfinishedUpdate, concerns: isWritten, check: noteUnfinishedUpdate, sparesRestores: true},
+	{code: CodeRenameGap, concerns: isRedefined, check: noteRenameGap, sparesRestores: true},
+	{code: CodeSharedName, concerns: always, check: noteSharedNames, part: Networks},
+	{code: CodePublicPort, concerns: always, check: notePublicPorts, part: exposure},
+	{code: CodeDatabase, concerns: always, check: adviseOnDatabase, part: healthCheck, sparesRestores: true},
+}
+
+func always(*Step) bool { return true }
+
+func isWritten(st *Step) bool { return st.Result.IsWrite() }
+
+func isRedefined(st *Step) bool { return st.isRedefined }
+
+// isOnlyScaled reports whether a step only adds, removes or replaces instances.
+func isOnlyScaled(st *Step) bool {
+	return isWritten(st) && !st.isRedefined && st.Result != Retried && st.Result != Resolved
+}
+
+// Guards returns the codes of all guards.
+func Guards() (codes []Code) {
+	for _, g := range guards {
+		codes = append(codes, g.code)
+	}
+	return codes
+}
+
+// judge runs the guards.
+func (p *planner) judge() {
+	p.after = maps.Clone(p.before)
+	for _, d := range p.Deletions {
+		delete(p.after, d.Key)
+	}
+	for _, st := range p.Steps {
+		if isWritten(st) {
+			delete(p.after, st.Replaces)
+			p.after[st.Key] = st.Spec
+		}
+	}
+
+	for _, g := range guards {
+		isForced := g.yieldsToForce && p.goal.Force
+		isSpared := g.sparesRestores && p.goal.RestoresData
+		if !isForced && !isSpared {
+			p.run(g)
+		}
+	}
+}
+
+func (p *planner) run(g guard) {
+	for _, st := range p.Steps {
+		if !g.concerns(st) {
+			continue
+		}
+
+		for _, message := range g.check(p, st) {
+			p.report(Finding{Code: g.code, Level: g.level, Key: st.Key, Text: message, IsRepeated: g.part != nil && st.keeps(g.part)})
+		}
+	}
+}
+
+// fault returns one message, as the result of a guard's check.
+func fault(format string, arguments ...any) []string {
+	return []string{fmt.Sprintf(format, arguments...)}
+}
+
+// checkSigned keeps a compromised host from having its own definition signed.
+func checkSigned(p *planner, st *Step) []string {
+	if st.Origin != FromCluster || !p.replaced(st).IsUnsigned {
+		return nil
+	}
+	return fault("%s: the hosts show no valid signature for its current version\n  Apply it from its file.", st.Name())
+}
+
+// checkProject keeps a project from overwriting a workload that happens to have the name of one of its services. Only a native
+// file, or the choice between concurrent values, moves a workload to another project.
+func checkProject(_ *planner, st *Step) []string {
+	isOwn := func(old revision) bool { return old.ProjectName(st.Key) == st.Spec.ProjectName(st.Key) }
+	if st.Origin == FromFile || len(st.previous) == 0 || slices.ContainsFunc(st.previous, isOwn) {
+		return nil
+	}
+	return fault("%s exists outside this project\n  Delete that workload, or deploy the project with another --project-name.", st.Name())
+}
+
+// checkCanStart refuses a step that would have no effect, because the instances that it asks for would wait for a dependency
+// that needs an operator.
+func checkCanStart(p *planner, st *Step) []string {
+	w := p.view.statusOf(st.Key)
+	if w == nil || !needsFirstStart(w, st) {
+		return nil
+	}
+
+	all := p.view.Status.Workloads
+	for _, d := range st.Spec.DependsOn {
+		other := FindStep(p.Steps, d.Name)
+		startsToo := other != nil && isWritten(other) && other.Spec.Replicas > 0
+		i := slices.IndexFunc(all, func(w api.WorkloadStatus) bool { return nameOf(w.Key) == d.Name })
+
+		switch {
+		case d.Optional || startsToo:
+		case i < 0: // a deploy key does not see other projects
+		case all[i].Stopped:
+			return fault("%s: it would wait for %s, which is stopped\n  First run `%s`.",
+				st.Name(), d.Name, cmdline.Format("colloid start %s", d.Name))
+		case all[i].State == api.WorkloadFailed:
+			return fault("%s: it would wait for %s, which has failed\n"+
+				"  First run that again with `%s`, apply a version that works, or %s.",
+				st.Name(), d.Name, cmdline.Format("colloid restart %s", d.Name), p.view.wayBack(&all[i]))
+		}
+	}
+
+	return nil
+}
+
+// needsFirstStart reports whether a step asks for an instance of a revision that has none. Only that waits for
+// dependencies.
+func needsFirstStart(w *api.WorkloadStatus, st *Step) bool {
+	if st.Spec.Replicas == 0 || st.Spec.Schedule != "" {
+		return false
+	}
+
+	digest := fmt.Sprintf("%016x", st.Spec.InstanceDigest())
+	if digest != w.Digest {
+		return true
+	}
+
+	hasStarted := slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return i.Digest == digest })
+	return !hasStarted && int(st.Spec.Replicas) > w.Replicas
+}
+
+// noteUnfinishedUpdate names a stop that `colloid start` cannot undo.
+func noteUnfinishedUpdate(p *planner, st *Step) []string {
+	w := p.view.statusOf(st.Key)
+	if st.Spec.Replicas > 0 || !ServesPreviousRevision(w) {
+		return nil
+	}
+	return fault("warning: the update of %s is unfinished, so only its new version can start again\n  To go back, %s.",
+		st.Name(), p.view.wayBack(w))
+}
+
+func noteRenameGap(p *planner, st *Step) []string {
+	if st.Result != Created || st.Spec.Job || len(p.Deletions) == 0 {
+		return nil
+	}
+	return fault("warning: removed services stop at once. If you have renamed a service, it is down until it is ready under its new name")
+}

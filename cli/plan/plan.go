@@ -1,0 +1,281 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
+)
+
+// Result is the effect of a plan on one workload, as commands print it.
+type Result string
+
+// The results of a step or a deletion.
+const (
+	Created    Result = "created"
+	Updated    Result = "updated"
+	Unchanged  Result = "unchanged"
+	Retried    Result = "retried" // unchanged, but its update or its run had failed
+	Scaled     Result = "scaled"
+	Stopping   Result = "stopping"
+	Starting   Result = "starting"
+	Restarting Result = "restarting"
+	Resolved   Result = "resolved"
+	Conflict   Result = "conflict" // it has concurrent values, and is left alone
+	Deleted    Result = "deleted"
+	Absent     Result = "absent"
+)
+
+// IsWrite reports whether the result needs a write or a deletion.
+func (r Result) IsWrite() bool { return r != Unchanged && r != Conflict && r != Absent }
+
+// Plan is the way from a view to a goal. If a finding refuses it, the plan may be incomplete.
+type Plan struct {
+	// Steps has the workloads that the goal defines or edits, in the order of their writes.
+	Steps     []*Step
+	Deletions []Deletion
+	// Fills has the volumes that have a [Source].
+	Fills    []*Fill
+	Findings []Finding
+	// IsProvisional says that the kind of a new volume depends on round trips that the hosts may still be measuring.
+	IsProvisional bool
+}
+
+// Step is the outcome for one workload. Its Spec is complete.
+type Step struct {
+	Desired
+	Result  Result
+	Encoded []byte   // the value to write
+	Changes []string // a readable diff from the stored definition
+	// Replaces is the key to delete first, or "". A service's kind is a part of its key, and changes with its first or last volume.
+	Replaces string
+
+	previous    []revision // the values that the step replaces
+	isRedefined bool       // more changes than the number of replicas and the state
+}
+
+// revision is a whole spec, with the names of its secrets and files.
+type revision struct {
+	*workload.Spec
+	sealed []string
+}
+
+// Deletion is the removal of one workload.
+type Deletion struct {
+	Key    string
+	Result Result
+	// HasSuccessor says that the workload hands a volume or a route on, and so is deleted before the steps are written. The
+	// hosts then know to wait for its exit, and the route never has two owners.
+	HasSuccessor bool
+}
+
+// planner is one call of Make.
+type planner struct {
+	Plan
+	view *View
+	goal Goal
+
+	before, after map[string]*workload.Spec // all workloads of the view, by key
+}
+
+// Make returns the plan that takes a cluster to a goal. It changes neither of its arguments.
+func Make(view *View, goal Goal) *Plan {
+	p := &planner{view: view, goal: goal, before: map[string]*workload.Spec{}}
+	for key, stored := range view.Workloads {
+		if spec := stored.latest(); spec != nil {
+			p.before[key] = spec
+		}
+	}
+
+	for _, stage := range []func(){p.define, p.edit, p.order, p.encode, p.delete, p.judge} {
+		stage()
+		if len(p.At(LevelRefuse)) > 0 {
+			break
+		}
+	}
+	return &p.Plan
+}
+
+// At returns the findings of one level.
+func (p *Plan) At(level Level) []Finding {
+	return slices.DeleteFunc(slices.Clone(p.Findings), func(f Finding) bool { return f.Level != level })
+}
+
+// Conclusion returns a value that is deeply equal for two plans if they have the same effect: the same writes, deletions and
+// fills, and the same codes that ask or refuse. It leaves out all texts, which may differ between honest hosts.
+func (p *Plan) Conclusion() any {
+	conclusion := []any{p.Deletions, p.Fills}
+	for _, st := range p.Steps {
+		conclusion = append(conclusion, st.Key, st.Result, st.Encoded, st.Replaces)
+	}
+	for _, f := range p.Findings {
+		if f.Level != LevelNote {
+			conclusion = append(conclusion, f.Code, f.Key)
+		}
+	}
+	return conclusion
+}
+
+// FindStep returns the step of the workload with a name, or nil.
+func FindStep(steps []*Step, name string) *Step {
+	at := slices.IndexFunc(steps, func(st *Step) bool { return st.Name() == name })
+	if at < 0 {
+		return nil
+	}
+	return steps[at]
+}
+
+// Name returns the name of the workload.
+func (d *Desired) Name() string { return nameOf(d.Key) }
+
+// report adds a finding, whose Text may still include the remedy.
+func (p *planner) report(f Finding) {
+	f.Text, f.Remedy, _ = strings.Cut(f.Text, detail)
+	if !slices.Contains(p.Findings, f) {
+		p.Findings = append(p.Findings, f)
+	}
+}
+
+func (p *planner) refuse(code Code, key, format string, arguments ...any) {
+	p.report(Finding{Code: code, Level: LevelRefuse, Key: key, Text: fmt.Sprintf(format, arguments...)})
+}
+
+// reject refuses a step that has no valid result.
+func (p *planner) reject(st *Step, cause error) {
+	subject := strings.TrimPrefix(st.Place+": "+st.Name(), ": ")
+	p.refuse(CodeInvalid, st.Key, "%s: %v", subject, cause)
+}
+
+// note adds a note about a part of a step's definition. part may be nil, as in [Note].
+func (p *planner) note(code Code, st *Step, part Part, message string) {
+	p.report(Finding{Code: code, Key: st.Key, Text: message, IsRepeated: part != nil && st.keeps(part)})
+}
+
+// keeps reports whether a part of the definition is already deployed.
+func (st *Step) keeps(part Part) bool {
+	next := st.revision()
+	differs := func(old revision) bool {
+		return !reflect.DeepEqual(part(old.Spec, old.sealed), part(next.Spec, next.sealed))
+	}
+	return len(st.previous) > 0 && !slices.ContainsFunc(st.previous, differs)
+}
+
+// revision returns the whole definition.
+func (st *Step) revision() revision {
+	r := revision{Spec: joined(st.Spec, st.Launch)}
+	if environment, err := workload.DecodeEnvironment(st.Environment); err == nil {
+		r.sealed = environment.Names()
+	}
+	return r
+}
+
+// joined is like workload.Join, but makes do with the head if the result is invalid.
+func joined(head *workload.Spec, launch []byte) *workload.Spec {
+	spec, err := workload.Join(head, launch)
+	if err != nil {
+		return head
+	}
+	return spec
+}
+
+// clone copies a spec, with all the parts that the planner changes in place.
+func clone(original *workload.Spec) *workload.Spec {
+	spec := *original
+	spec.Volumes = slices.Clone(spec.Volumes)
+	spec.HostMounts = slices.Clone(spec.HostMounts)
+	spec.DependsOn = slices.Clone(spec.DependsOn)
+	spec.LastCells = slices.Clone(spec.LastCells)
+	return &spec
+}
+
+// replaced returns the values whose place a step takes.
+func (p *planner) replaced(st *Step) Stored { return p.view.Workloads[cmp.Or(st.Replaces, st.Key)] }
+
+// addStep adds a step, and finds the revisions that it replaces.
+func (p *planner) addStep(st *Step) {
+	stored := p.replaced(st)
+	if p.goal.Resolves != "" && p.goal.Resolves != stored.Digest {
+		p.refuseAsChanged(st.Key)
+	}
+
+	for _, v := range stored.Entries {
+		old, err := workload.Decode(v.Value)
+		if err != nil {
+			continue
+		}
+
+		// The view need not describe an environment that stays.
+		if old.EnvironmentDigest == st.Spec.EnvironmentDigest {
+			v.Launch = st.Launch
+			v.Sealed = st.revision().sealed
+		}
+		st.previous = append(st.previous, revision{joined(old, v.Launch), v.Sealed})
+	}
+
+	p.Steps = append(p.Steps, st)
+}
+
+func (p *planner) refuseAsChanged(key string) {
+	p.refuse(CodeConflict, key, "%s was modified concurrently\n  Review it, and repeat the command.", nameOf(key))
+}
+
+func (p *planner) encode() {
+	for _, st := range p.Steps {
+		var err error
+		st.Encoded, err = workload.Encode(st.Spec)
+		if err != nil {
+			p.reject(st, err)
+		}
+	}
+}
+
+// delete plans the deletions. Only a restore stands in their way, because it could not finish without the workload.
+func (p *planner) delete() {
+	for _, key := range p.goal.Delete {
+		stored := p.view.Workloads[key]
+		d := Deletion{Key: key, Result: Deleted, HasSuccessor: p.hasSuccessor(key)}
+		switch {
+		case !stored.exists():
+			d.Result = Absent
+		case stored.inConflict() && !p.goal.Force:
+			d.Result = Conflict
+		}
+
+		if !slices.Contains(p.Deletions, d) {
+			p.Deletions = append(p.Deletions, d)
+		}
+		if !p.goal.Force && !p.goal.DeletesData {
+			p.refuseIfRestoring(key)
+		}
+	}
+}
+
+// hasSuccessor reports whether a step takes over a volume or a route of a stored workload.
+func (p *planner) hasSuccessor(key string) bool {
+	for _, old := range p.view.Workloads[key].Specs {
+		wasOwn := func(route workload.Ingress) bool { return hasRoute(old, route) }
+		for _, st := range p.Steps {
+			if st.inheritsVolume(key, old) || slices.ContainsFunc(st.Spec.Ingress, wasOwn) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// refuseIfRestoring leaves a workload to the restore that holds it. The job of `colloid run` ends in any case.
+func (p *planner) refuseIfRestoring(key string) {
+	held := workload.HeldBy(p.view.Workloads[key].Specs)
+	if held != nil && held.Client == "" {
+		p.refuse(CodeRestoring, key, "%s", BeingRestored(held.ProjectName(key)))
+	}
+}
+
+// BeingRestored returns the message for a change to a project that a restore holds.
+func BeingRestored(project string) string {
+	return fmt.Sprintf("%s is being restored\n  Wait for the restore. If it was interrupted, %s.", project, cmdline.RestoreRemedy(project))
+}
