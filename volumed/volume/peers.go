@@ -49,11 +49,13 @@ type IdleFile struct {
 	Timeout time.Duration
 }
 
+// Read implements io.Reader.
 func (f IdleFile) Read(p []byte) (int, error) {
 	_ = f.File.SetReadDeadline(time.Now().Add(f.Timeout)) // Read reports a closed file
 	return f.File.Read(p)
 }
 
+// Write implements io.Writer.
 func (f IdleFile) Write(p []byte) (int, error) {
 	_ = f.File.SetWriteDeadline(time.Now().Add(f.Timeout)) // Write reports a closed file
 	return f.File.Write(p)
