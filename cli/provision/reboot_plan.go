@@ -266,12 +266,11 @@ func isStranded(status *api.Status, v api.VolumeStatus) (fitsNowhere bool) {
 }
 
 // losesMajority reports whether a volume needs a cell even after another has become its owner. A single vote moves with the owner,
-// and three or more can spare one.
+// and three or more can spare one. So can two replicas of a synchronous volume, whose casting vote moves with the owner too.
 func losesMajority(v api.VolumeStatus, cell string) bool {
 	var voters []string
 	for _, replica := range v.Replicas {
-		grantsLease := v.Replication != api.ReplicationSync && v.Failover == "quorum" && replica.Member
-		if replica.Voter || grantsLease {
+		if v.Replication != api.ReplicationSync && v.Failover == "quorum" && replica.Member {
 			voters = append(voters, replica.Cell)
 		}
 	}

@@ -319,7 +319,7 @@ func printRevocation(a *client.App, status *api.Status, id string, reply api.Rev
 // volumesNeeding lists the volumes that lose their majority or their last replica with the given cells.
 func volumesNeeding(volumes []api.VolumeStatus, cells ...string) (names []string) {
 	for _, v := range volumes {
-		members, left, holds := 0, 0, false
+		members, left, holds, keepsCastingVote := 0, 0, false, false
 		for _, r := range v.Replicas {
 			if !r.Member {
 				continue
@@ -329,10 +329,11 @@ func volumesNeeding(volumes []api.VolumeStatus, cells ...string) (names []string
 				holds = true
 			} else if r.Reachable {
 				left++
+				keepsCastingVote = keepsCastingVote || r.CastingVote
 			}
 		}
 
-		losesMajority := 2*left <= members && v.Failover != "ap"
+		losesMajority := 2*left <= members && v.Failover != "ap" && !keepsCastingVote
 		if holds && (left == 0 || losesMajority) {
 			names = append(names, v.Name)
 		}

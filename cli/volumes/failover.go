@@ -20,6 +20,7 @@ const promoteTimeout = 30 * time.Second
 
 func volumePromoteCommand(a *client.App) *cobra.Command {
 	var yes, empty bool
+	var owner string
 	command := onVolume(a, &cobra.Command{
 		Use:   "promote VOLUME",
 		Short: "Force a volume to fail over, and accept the loss of recent writes",
@@ -33,14 +34,56 @@ For a snapshot volume, a previous owner that returns keeps its later writes as a
 
 For a synchronous volume, the newest reachable replica becomes the only replica. Any writes that it lacks are lost
 for good. A damaged replica is used only if no other replica is as recent. A replica that was catching up is used
-only as a last resort, and a replica that has not finished its first copy is never used.`,
+only as a last resort, and a replica that has not finished its first copy is never used.
+
+Two replicas normally both have every write that was saved with fsync, so promoting the second loses none of those.
+If the old owner went on alone, Colloid sets its data aside when it returns, and raises an alarm.`,
 		Example: "  colloid volumes promote db",
 		Args:    cobra.ExactArgs(1),
-	}, func(c *volumeClient, _ []string) error { return c.promote(empty, yes) })
+	}, func(c *volumeClient, _ []string) error {
+		if err := c.limitSuccessors(owner); err != nil {
+			return err
+		}
+		return c.promote(empty, yes)
+	})
 
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
+	command.Flags().StringVar(&owner, "owner", "", "continue from the replica on this `host`, even if another is newer")
 	command.Flags().BoolVar(&empty, "empty", false, "allow an empty volume if no reachable host has any data")
 	return command
+}
+
+// limitSuccessors leaves only the replica on the named host to choose from. Replicas that have diverged require a name, because
+// neither of them is the newer one.
+func (c *volumeClient) limitSuccessors(host string) error {
+	hasDiverged := slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Diverged })
+	if host == "" && hasDiverged {
+		return exit.Errorf(exit.Failed, "each replica of volume %s may have writes that the other lacks\n"+
+			"  Name the host whose data should continue with --owner.", c.Name)
+	}
+	if host == "" {
+		return nil
+	}
+
+	isNamed := func(r api.VolumeReplica) bool { return r.Cell == host || client.CellName(c.status, r.Cell) == host }
+	i := slices.IndexFunc(c.Replicas, isNamed)
+	if i < 0 || !c.Replicas[i].Reachable || !c.Replicas[i].HasData {
+		return exit.Errorf(exit.Failed, "%s is not a reachable host with data of volume %s\n  List the replicas with `colloid volumes`.",
+			host, c.Name)
+	}
+
+	c.Replicas = c.Replicas[i : i+1]
+	return nil
+}
+
+// describePairLoss is describeLoss for one of two replicas, which cannot know whether the other has gone on alone.
+func describePairLoss(successor api.VolumeReplica) string {
+	const warning = "\nmake sure that the other host is off: it serves its own data until it reaches this host again"
+	if successor.InStepUntil.IsZero() {
+		return "it does not know when it was last in step with the other host, and lacks any writes that the other host made alone" + warning
+	}
+	return "it was in step with the other host until " + successor.InStepUntil.Format(time.RFC3339) +
+		", so it lacks writes only if the other host went on after that" + warning
 }
 
 // successor returns the reachable replica with the newest data. Of equal ones it prefers the owner, which also has
@@ -83,6 +126,10 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	case successor.Mixed:
 		return "its replica was catching up, so it mixes old and new data, and any file may be damaged\nafterwards, run `" +
 			cmdline.Format("colloid volumes fsck %s --repair", c.Name) + "` and check the application's data\n" + c.describeRescue()
+	case successor.Diverged:
+		return "the writes that only the other host has are set aside on that host"
+	case c.isSynchronous() && c.Factor == 2:
+		return describePairLoss(successor)
 	case c.Replication == api.ReplicationSync:
 		return "without a majority, this loses any writes that only the missing hosts have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:

@@ -142,21 +142,21 @@ func (c *volumeClient) scrubDevice() error {
 
 // syncRisk describes what the loss of its owner would cost a synchronous volume.
 func syncRisk(v *api.VolumeStatus) string {
-	var members, voters int
+	var voters, current int
 	for _, r := range v.Replicas {
-		if r.Member {
-			members++
-		}
 		if r.Voter {
 			voters++
+		}
+		if r.Voter && r.Current {
+			current++
 		}
 	}
 
 	switch {
-	case voters > 1:
+	case voters > 2 || current == 2:
 		return "unsynced (~5s)"
-	case members > 1:
-		return "recent writes"
+	case voters == 2:
+		return "recent writes" // the owner may be writing alone
 	}
 
 	return "everything"
@@ -166,6 +166,7 @@ func syncRisk(v *api.VolumeStatus) string {
 // negative if the majority depends on that cell. votes reports whether the cell is a voter at all.
 func spareVoters(v *api.VolumeStatus, cell string) (spare int, votes bool) {
 	var voters, others int
+	var hasCastingVote bool
 	for _, r := range v.Replicas {
 		if !r.Voter {
 			continue
@@ -176,7 +177,11 @@ func spareVoters(v *api.VolumeStatus, cell string) (spare int, votes bool) {
 			votes = true
 		} else if r.Current {
 			others++
+			hasCastingVote = hasCastingVote || r.CastingVote
 		}
+	}
+	if voters == 2 && hasCastingVote {
+		others++
 	}
 
 	return others - (voters/2 + 1), votes
@@ -201,7 +206,7 @@ func NoteDeparture(a *client.App, status *api.Status, cell string) {
 			strings.Join(blocked, ", "), cmdline.Format("colloid volumes promote %s", blocked[0]))
 	}
 	if len(fragile) > 0 {
-		a.Talk("warning: until a new replica is complete, these volumes stop if one more host fails: %s\n"+
-			"  If no other host can take the replica, add a host or lower replication_factor.", strings.Join(fragile, ", "))
+		a.Talk("warning: until a new replica is complete, these volumes can stop if one more host fails: %s\n"+
+			"  If no other host can take the replica, add a host.", strings.Join(fragile, ", "))
 	}
 }

@@ -147,6 +147,12 @@ type VolumeReplica struct {
 	HasData   bool           `json:"has_data"`
 	Branches  int            `json:"branches,omitempty"`
 	Problem   string         `json:"problem,omitempty"`
+	// CastingVote is set if the replica is one of two, and could go on without the other.
+	CastingVote bool `json:"casting_vote,omitempty"`
+	// InStepUntil is when one of two replicas last knew that both had every commit. It is zero while they do, or if it is unknown.
+	InStepUntil time.Time `json:"in_step_until,omitzero"`
+	// Diverged is set if the replica has stopped, because it and the other each may have writes of their own.
+	Diverged bool `json:"diverged,omitempty"`
 	// AllocatedBytes is the disk space that the replica of a synchronous volume takes, with its log.
 	AllocatedBytes uint64 `json:"allocated_bytes,omitempty"`
 	// RetiredBytes is the disk space of the cell's earlier replicas of that volume, which were set aside.

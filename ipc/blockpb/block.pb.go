@@ -258,6 +258,7 @@ type Desired struct {
 	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                    // as the leader, begin a scrub unless one has begun at or after this log index
 	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`     // stop the replica as damaged, if its last scrub began at this log index
 	Needed        bool                   `protobuf:"varint,150,opt,name=needed,proto3" json:"needed,omitempty"`                                 // the volume's writes may depend on this replica, so a shutdown of the host waits
+	ExcusePeer    bool                   `protobuf:"varint,13,opt,name=excuse_peer,json=excusePeer,proto3" json:"excuse_peer,omitempty"`        // the other of two voters is about to stop, so a leader goes on without it
 	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                           // the replica that should lead if this host shuts down
 	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`   // leave unsynced data to the kernel's own schedule
 	Keep          uint32                 `protobuf:"varint,100,opt,name=keep,proto3" json:"keep,omitempty"`                                     // the number of recent snapshots to retain; with 0, none expires
@@ -397,6 +398,13 @@ func (x *Desired) GetFailedScrub() uint64 {
 func (x *Desired) GetNeeded() bool {
 	if x != nil {
 		return x.Needed
+	}
+	return false
+}
+
+func (x *Desired) GetExcusePeer() bool {
+	if x != nil {
+		return x.ExcusePeer
 	}
 	return false
 }
@@ -886,29 +894,32 @@ type Status struct {
 	Used              int64                  `protobuf:"varint,18,opt,name=used,proto3" json:"used,omitempty"`                                                    // bytes; known only while mounted
 	FlushMicroseconds int64                  `protobuf:"varint,19,opt,name=flush_microseconds,json=flushMicroseconds,proto3" json:"flush_microseconds,omitempty"` // moving average of the time that a flush takes
 	// The last entry of the log. It is set only without a leader, when an operator may have to choose a replica.
-	LastTerm         uint64   `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
-	LastIndex        uint64   `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	Committed        uint64   `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"` // an index up to which this replica, as a leader, knew the log to be committed
-	Reserved         bool     `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`   // an import or export needs the workloads to be stopped
-	Scrub            *Scrub   `protobuf:"bytes,40,opt,name=scrub,proto3" json:"scrub,omitempty"`
-	ChecksumErrors   int64    `protobuf:"varint,50,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"`       // sectors that the disk has returned wrong since the last scrub that found none
-	Unrepaired       bool     `protobuf:"varint,51,opt,name=unrepaired,proto3" json:"unrepaired,omitempty"`                                     // the replica has bad sectors
-	LostSectors      int64    `protobuf:"varint,52,opt,name=lost_sectors,json=lostSectors,proto3" json:"lost_sectors,omitempty"`                // those of them that no replica has intact
-	AllocatedMib     uint32   `protobuf:"varint,60,opt,name=allocated_mib,json=allocatedMib,proto3" json:"allocated_mib,omitempty"`             // the disk space that the replica takes, with its log
-	Starved          bool     `protobuf:"varint,62,opt,name=starved,proto3" json:"starved,omitempty"`                                           // the replica waits for disk space
-	ShortCell        uint64   `protobuf:"fixed64,63,opt,name=short_cell,json=shortCell,proto3" json:"short_cell,omitempty"`                     // from a leader: the cell whose disk leaves the volume almost no room
-	RoomMib          uint32   `protobuf:"varint,67,opt,name=room_mib,json=roomMib,proto3" json:"room_mib,omitempty"`                            // from a leader: roughly what the volume can still take
-	RetiredMib       uint32   `protobuf:"varint,70,opt,name=retired_mib,json=retiredMib,proto3" json:"retired_mib,omitempty"`                   // the disk space of the earlier replicas that were set aside
-	Closed           bool     `protobuf:"varint,80,opt,name=closed,proto3" json:"closed,omitempty"`                                             // the replica does not run, for the reason in problem
-	Rescuable        bool     `protobuf:"varint,81,opt,name=rescuable,proto3" json:"rescuable,omitempty"`                                       // it is damaged, but ACTION_RECOVER can continue from what it has left
-	DiskFaults       uint32   `protobuf:"varint,82,opt,name=disk_faults,json=diskFaults,proto3" json:"disk_faults,omitempty"`                   // how often an error of the disk has stopped it in the last ten minutes
-	SyncMicroseconds uint32   `protobuf:"varint,83,opt,name=sync_microseconds,json=syncMicroseconds,proto3" json:"sync_microseconds,omitempty"` // what a sync of its log has recently taken; 0 if unknown
-	Slow             bool     `protobuf:"varint,84,opt,name=slow,proto3" json:"slow,omitempty"`                                                 // that is too long for a working disk
-	Stalled          bool     `protobuf:"varint,150,opt,name=stalled,proto3" json:"stalled,omitempty"`                                          // a write to its disk has not finished in time
-	Laggard          *Laggard `protobuf:"bytes,85,opt,name=laggard,proto3" json:"laggard,omitempty"`                                            // from a leader: the member that needs longest to catch up
-	Pause            *Pause   `protobuf:"bytes,86,opt,name=pause,proto3" json:"pause,omitempty"`                                                // the last time that the workloads had no lease
-	History          *History `protobuf:"bytes,100,opt,name=history,proto3" json:"history,omitempty"`                                           // from a leader that has mounted the volume since it began to lead
-	Tidying          bool     `protobuf:"varint,101,opt,name=tidying,proto3" json:"tidying,omitempty"`                                          // from a leader: the volume should be mounted, so that snapshots can be deleted
+	LastTerm         uint64       `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	LastIndex        uint64       `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	Committed        uint64       `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"` // an index up to which this replica, as a leader, knew the log to be committed
+	Reserved         bool         `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`   // an import or export needs the workloads to be stopped
+	Scrub            *Scrub       `protobuf:"bytes,40,opt,name=scrub,proto3" json:"scrub,omitempty"`
+	ChecksumErrors   int64        `protobuf:"varint,50,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"`       // sectors that the disk has returned wrong since the last scrub that found none
+	Unrepaired       bool         `protobuf:"varint,51,opt,name=unrepaired,proto3" json:"unrepaired,omitempty"`                                     // the replica has bad sectors
+	LostSectors      int64        `protobuf:"varint,52,opt,name=lost_sectors,json=lostSectors,proto3" json:"lost_sectors,omitempty"`                // those of them that no replica has intact
+	AllocatedMib     uint32       `protobuf:"varint,60,opt,name=allocated_mib,json=allocatedMib,proto3" json:"allocated_mib,omitempty"`             // the disk space that the replica takes, with its log
+	Starved          bool         `protobuf:"varint,62,opt,name=starved,proto3" json:"starved,omitempty"`                                           // the replica waits for disk space
+	ShortCell        uint64       `protobuf:"fixed64,63,opt,name=short_cell,json=shortCell,proto3" json:"short_cell,omitempty"`                     // from a leader: the cell whose disk leaves the volume almost no room
+	RoomMib          uint32       `protobuf:"varint,67,opt,name=room_mib,json=roomMib,proto3" json:"room_mib,omitempty"`                            // from a leader: roughly what the volume can still take
+	RetiredMib       uint32       `protobuf:"varint,70,opt,name=retired_mib,json=retiredMib,proto3" json:"retired_mib,omitempty"`                   // the disk space of the earlier replicas that were set aside
+	Closed           bool         `protobuf:"varint,80,opt,name=closed,proto3" json:"closed,omitempty"`                                             // the replica does not run, for the reason in problem
+	Rescuable        bool         `protobuf:"varint,81,opt,name=rescuable,proto3" json:"rescuable,omitempty"`                                       // it is damaged, but ACTION_RECOVER can continue from what it has left
+	DiskFaults       uint32       `protobuf:"varint,82,opt,name=disk_faults,json=diskFaults,proto3" json:"disk_faults,omitempty"`                   // how often an error of the disk has stopped it in the last ten minutes
+	SyncMicroseconds uint32       `protobuf:"varint,83,opt,name=sync_microseconds,json=syncMicroseconds,proto3" json:"sync_microseconds,omitempty"` // what a sync of its log has recently taken; 0 if unknown
+	Slow             bool         `protobuf:"varint,84,opt,name=slow,proto3" json:"slow,omitempty"`                                                 // that is too long for a working disk
+	Stalled          bool         `protobuf:"varint,150,opt,name=stalled,proto3" json:"stalled,omitempty"`                                          // a write to its disk has not finished in time
+	Laggard          *Laggard     `protobuf:"bytes,85,opt,name=laggard,proto3" json:"laggard,omitempty"`                                            // from a leader: the member that needs longest to catch up
+	Pause            *Pause       `protobuf:"bytes,86,opt,name=pause,proto3" json:"pause,omitempty"`                                                // the last time that the workloads had no lease
+	History          *History     `protobuf:"bytes,100,opt,name=history,proto3" json:"history,omitempty"`                                           // from a leader that has mounted the volume since it began to lead
+	Tidying          bool         `protobuf:"varint,101,opt,name=tidying,proto3" json:"tidying,omitempty"`                                          // from a leader: the volume should be mounted, so that snapshots can be deleted
+	CastingVote      *CastingVote `protobuf:"bytes,24,opt,name=casting_vote,json=castingVote,proto3" json:"casting_vote,omitempty"`                 // absent unless the configuration has one
+	Diverged         bool         `protobuf:"varint,25,opt,name=diverged,proto3" json:"diverged,omitempty"`                                         // the replica has stopped until ACTION_RECOVER, because its peer has another history
+	Unmerged         bool         `protobuf:"varint,26,opt,name=unmerged,proto3" json:"unmerged,omitempty"`                                         // a replica that was set aside may have writes that the volume lacks
 	// The rest is known only while a holder is attached.
 	BlocksPercent uint32     `protobuf:"varint,64,opt,name=blocks_percent,json=blocksPercent,proto3" json:"blocks_percent,omitempty"`
 	InodesPercent uint32     `protobuf:"varint,65,opt,name=inodes_percent,json=inodesPercent,proto3" json:"inodes_percent,omitempty"`
@@ -1248,6 +1259,27 @@ func (x *Status) GetTidying() bool {
 	return false
 }
 
+func (x *Status) GetCastingVote() *CastingVote {
+	if x != nil {
+		return x.CastingVote
+	}
+	return nil
+}
+
+func (x *Status) GetDiverged() bool {
+	if x != nil {
+		return x.Diverged
+	}
+	return false
+}
+
+func (x *Status) GetUnmerged() bool {
+	if x != nil {
+		return x.Unmerged
+	}
+	return false
+}
+
 func (x *Status) GetBlocksPercent() uint32 {
 	if x != nil {
 		return x.BlocksPercent
@@ -1269,6 +1301,67 @@ func (x *Status) GetFileSystem() FileSystem {
 	return FileSystem_FILE_SYSTEM_OK
 }
 
+// CastingVote is a replica's relation to the third vote of a volume with two voters.
+type CastingVote struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Held          bool                   `protobuf:"varint,1,opt,name=held,proto3" json:"held,omitempty"`           // the replica can commit without its peer
+	Denied        bool                   `protobuf:"varint,2,opt,name=denied,proto3" json:"denied,omitempty"`       // it cannot get the vote, so it needs its peer or an operator
+	Protected     bool                   `protobuf:"varint,3,opt,name=protected,proto3" json:"protected,omitempty"` // it has a leader, every commit is on both disks, and neither replica has claimed the vote
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CastingVote) Reset() {
+	*x = CastingVote{}
+	mi := &file_block_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CastingVote) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CastingVote) ProtoMessage() {}
+
+func (x *CastingVote) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CastingVote.ProtoReflect.Descriptor instead.
+func (*CastingVote) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *CastingVote) GetHeld() bool {
+	if x != nil {
+		return x.Held
+	}
+	return false
+}
+
+func (x *CastingVote) GetDenied() bool {
+	if x != nil {
+		return x.Denied
+	}
+	return false
+}
+
+func (x *CastingVote) GetProtected() bool {
+	if x != nil {
+		return x.Protected
+	}
+	return false
+}
+
 // History describes the snapshots of a volume.
 type History struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -1285,7 +1378,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +1390,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +1403,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{8}
+	return file_block_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *History) GetSizeMib() uint32 {
@@ -1374,7 +1467,7 @@ type Laggard struct {
 
 func (x *Laggard) Reset() {
 	*x = Laggard{}
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1386,7 +1479,7 @@ func (x *Laggard) String() string {
 func (*Laggard) ProtoMessage() {}
 
 func (x *Laggard) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1399,7 +1492,7 @@ func (x *Laggard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Laggard.ProtoReflect.Descriptor instead.
 func (*Laggard) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{9}
+	return file_block_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Laggard) GetCell() uint64 {
@@ -1435,7 +1528,7 @@ type Pause struct {
 
 func (x *Pause) Reset() {
 	*x = Pause{}
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1540,7 @@ func (x *Pause) String() string {
 func (*Pause) ProtoMessage() {}
 
 func (x *Pause) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1553,7 @@ func (x *Pause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pause.ProtoReflect.Descriptor instead.
 func (*Pause) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{10}
+	return file_block_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Pause) GetNumber() uint32 {
@@ -1497,7 +1590,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1509,7 +1602,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1522,7 +1615,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{11}
+	return file_block_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Scrub) GetIndex() uint64 {
@@ -1568,13 +1661,14 @@ type Report struct {
 	HistoryProblem string                 `protobuf:"bytes,42,opt,name=history_problem,json=historyProblem,proto3" json:"history_problem,omitempty"` // why volumed cannot take snapshots
 	Unverified     *Copy                  `protobuf:"bytes,43,opt,name=unverified,proto3" json:"unverified,omitempty"`                               // set until a scrub has shown that the replica's copied data is intact
 	Flight         *Flight                `protobuf:"bytes,44,opt,name=flight,proto3" json:"flight,omitempty"`                                       // the last handover that this cell began because of its disk
+	InStepUntil    int64                  `protobuf:"varint,8,opt,name=in_step_until,json=inStepUntil,proto3" json:"in_step_until,omitempty"`        // when CastingVote.protected ended, in Unix seconds; 0 if it holds, or if that is unknown
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1680,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1693,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{12}
+	return file_block_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Report) GetStatus() *Status {
@@ -1686,6 +1780,13 @@ func (x *Report) GetFlight() *Flight {
 	return nil
 }
 
+func (x *Report) GetInStepUntil() int64 {
+	if x != nil {
+		return x.InStepUntil
+	}
+	return 0
+}
+
 // Flight is a handover from an owner with a sick disk.
 type Flight struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1697,7 +1798,7 @@ type Flight struct {
 
 func (x *Flight) Reset() {
 	*x = Flight{}
-	mi := &file_block_proto_msgTypes[13]
+	mi := &file_block_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1709,7 +1810,7 @@ func (x *Flight) String() string {
 func (*Flight) ProtoMessage() {}
 
 func (x *Flight) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[13]
+	mi := &file_block_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1722,7 +1823,7 @@ func (x *Flight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flight.ProtoReflect.Descriptor instead.
 func (*Flight) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{13}
+	return file_block_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Flight) GetTo() uint64 {
@@ -1750,7 +1851,7 @@ type Copy struct {
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_block_proto_msgTypes[14]
+	mi := &file_block_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1863,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[14]
+	mi := &file_block_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1876,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{14}
+	return file_block_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Copy) GetSource() uint64 {
@@ -1799,7 +1900,7 @@ const file_block_proto_rawDesc = "" +
 	"\vblock.proto\x12\rcolloid.block\"W\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xbd\x04\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xde\x04\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -1818,7 +1919,9 @@ const file_block_proto_rawDesc = "" +
 	"\x05abort\x18\f \x01(\bR\x05abort\x12\x14\n" +
 	"\x05scrub\x18( \x01(\x04R\x05scrub\x12!\n" +
 	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\x12\x17\n" +
-	"\x06needed\x18\x96\x01 \x01(\bR\x06needed\x12\x1c\n" +
+	"\x06needed\x18\x96\x01 \x01(\bR\x06needed\x12\x1f\n" +
+	"\vexcuse_peer\x18\r \x01(\bR\n" +
+	"excusePeer\x12\x1c\n" +
 	"\tsuccessor\x182 \x01(\x06R\tsuccessor\x12\"\n" +
 	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\x12\x12\n" +
 	"\x04keep\x18d \x01(\rR\x04keep\x12#\n" +
@@ -1860,7 +1963,7 @@ const file_block_proto_rawDesc = "" +
 	"\t_room_mib\"C\n" +
 	"\tRoundTrip\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\"\n" +
-	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\xa7\f\n" +
+	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\x9e\r\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1914,7 +2017,10 @@ const file_block_proto_rawDesc = "" +
 	"\alaggard\x18U \x01(\v2\x16.colloid.block.LaggardR\alaggard\x12*\n" +
 	"\x05pause\x18V \x01(\v2\x14.colloid.block.PauseR\x05pause\x120\n" +
 	"\ahistory\x18d \x01(\v2\x16.colloid.block.HistoryR\ahistory\x12\x18\n" +
-	"\atidying\x18e \x01(\bR\atidying\x12%\n" +
+	"\atidying\x18e \x01(\bR\atidying\x12=\n" +
+	"\fcasting_vote\x18\x18 \x01(\v2\x1a.colloid.block.CastingVoteR\vcastingVote\x12\x1a\n" +
+	"\bdiverged\x18\x19 \x01(\bR\bdiverged\x12\x1a\n" +
+	"\bunmerged\x18\x1a \x01(\bR\bunmerged\x12%\n" +
 	"\x0eblocks_percent\x18@ \x01(\rR\rblocksPercent\x12%\n" +
 	"\x0einodes_percent\x18A \x01(\rR\rinodesPercent\x12:\n" +
 	"\vfile_system\x18B \x01(\x0e2\x19.colloid.block.FileSystemR\n" +
@@ -1922,7 +2028,11 @@ const file_block_proto_rawDesc = "" +
 	"\n" +
 	"LinksEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x06R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"\xf1\x01\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"W\n" +
+	"\vCastingVote\x12\x12\n" +
+	"\x04held\x18\x01 \x01(\bR\x04held\x12\x16\n" +
+	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x1c\n" +
+	"\tprotected\x18\x03 \x01(\bR\tprotected\"\xf1\x01\n" +
 	"\aHistory\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\rR\asizeMib\x12#\n" +
 	"\rprotected_mib\x18\x02 \x01(\rR\fprotectedMib\x12\x18\n" +
@@ -1945,7 +2055,7 @@ const file_block_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x18\n" +
-	"\adamaged\x182 \x01(\bR\adamaged\"\x9f\x03\n" +
+	"\adamaged\x182 \x01(\bR\adamaged\"\xc3\x03\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +
@@ -1960,7 +2070,8 @@ const file_block_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18+ \x01(\v2\x13.colloid.block.CopyR\n" +
 	"unverified\x12-\n" +
-	"\x06flight\x18, \x01(\v2\x15.colloid.block.FlightR\x06flight\",\n" +
+	"\x06flight\x18, \x01(\v2\x15.colloid.block.FlightR\x06flight\x12\"\n" +
+	"\rin_step_until\x18\b \x01(\x03R\vinStepUntil\",\n" +
 	"\x06Flight\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\x06R\x02to\x12\x12\n" +
 	"\x04time\x18\x02 \x01(\x03R\x04time\"=\n" +
@@ -2001,27 +2112,28 @@ func file_block_proto_rawDescGZIP() []byte {
 }
 
 var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_block_proto_goTypes = []any{
-	(Action)(0),       // 0: colloid.block.Action
-	(PauseCause)(0),   // 1: colloid.block.PauseCause
-	(FileSystem)(0),   // 2: colloid.block.FileSystem
-	(*Command)(nil),   // 3: colloid.block.Command
-	(*Desired)(nil),   // 4: colloid.block.Desired
-	(*Peer)(nil),      // 5: colloid.block.Peer
-	(*Member)(nil),    // 6: colloid.block.Member
-	(*Event)(nil),     // 7: colloid.block.Event
-	(*Host)(nil),      // 8: colloid.block.Host
-	(*RoundTrip)(nil), // 9: colloid.block.RoundTrip
-	(*Status)(nil),    // 10: colloid.block.Status
-	(*History)(nil),   // 11: colloid.block.History
-	(*Laggard)(nil),   // 12: colloid.block.Laggard
-	(*Pause)(nil),     // 13: colloid.block.Pause
-	(*Scrub)(nil),     // 14: colloid.block.Scrub
-	(*Report)(nil),    // 15: colloid.block.Report
-	(*Flight)(nil),    // 16: colloid.block.Flight
-	(*Copy)(nil),      // 17: colloid.block.Copy
-	nil,               // 18: colloid.block.Status.LinksEntry
+	(Action)(0),         // 0: colloid.block.Action
+	(PauseCause)(0),     // 1: colloid.block.PauseCause
+	(FileSystem)(0),     // 2: colloid.block.FileSystem
+	(*Command)(nil),     // 3: colloid.block.Command
+	(*Desired)(nil),     // 4: colloid.block.Desired
+	(*Peer)(nil),        // 5: colloid.block.Peer
+	(*Member)(nil),      // 6: colloid.block.Member
+	(*Event)(nil),       // 7: colloid.block.Event
+	(*Host)(nil),        // 8: colloid.block.Host
+	(*RoundTrip)(nil),   // 9: colloid.block.RoundTrip
+	(*Status)(nil),      // 10: colloid.block.Status
+	(*CastingVote)(nil), // 11: colloid.block.CastingVote
+	(*History)(nil),     // 12: colloid.block.History
+	(*Laggard)(nil),     // 13: colloid.block.Laggard
+	(*Pause)(nil),       // 14: colloid.block.Pause
+	(*Scrub)(nil),       // 15: colloid.block.Scrub
+	(*Report)(nil),      // 16: colloid.block.Report
+	(*Flight)(nil),      // 17: colloid.block.Flight
+	(*Copy)(nil),        // 18: colloid.block.Copy
+	nil,                 // 19: colloid.block.Status.LinksEntry
 }
 var file_block_proto_depIdxs = []int32{
 	4,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
@@ -2032,21 +2144,22 @@ var file_block_proto_depIdxs = []int32{
 	10, // 5: colloid.block.Event.status:type_name -> colloid.block.Status
 	9,  // 6: colloid.block.Host.round_trips:type_name -> colloid.block.RoundTrip
 	6,  // 7: colloid.block.Status.members:type_name -> colloid.block.Member
-	18, // 8: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
-	14, // 9: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
-	12, // 10: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
-	13, // 11: colloid.block.Status.pause:type_name -> colloid.block.Pause
-	11, // 12: colloid.block.Status.history:type_name -> colloid.block.History
-	2,  // 13: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
-	1,  // 14: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
-	10, // 15: colloid.block.Report.status:type_name -> colloid.block.Status
-	17, // 16: colloid.block.Report.unverified:type_name -> colloid.block.Copy
-	16, // 17: colloid.block.Report.flight:type_name -> colloid.block.Flight
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	19, // 8: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
+	15, // 9: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
+	13, // 10: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
+	14, // 11: colloid.block.Status.pause:type_name -> colloid.block.Pause
+	12, // 12: colloid.block.Status.history:type_name -> colloid.block.History
+	11, // 13: colloid.block.Status.casting_vote:type_name -> colloid.block.CastingVote
+	2,  // 14: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
+	1,  // 15: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
+	10, // 16: colloid.block.Report.status:type_name -> colloid.block.Status
+	18, // 17: colloid.block.Report.unverified:type_name -> colloid.block.Copy
+	17, // 18: colloid.block.Report.flight:type_name -> colloid.block.Flight
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_block_proto_init() }
@@ -2059,14 +2172,14 @@ func file_block_proto_init() {
 		(*Event_Status)(nil),
 	}
 	file_block_proto_msgTypes[5].OneofWrappers = []any{}
-	file_block_proto_msgTypes[8].OneofWrappers = []any{}
+	file_block_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_block_proto_rawDesc), len(file_block_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -224,7 +224,7 @@ func TestCopiedDamageDoesNotOutvoteTheIntactReplica(t *testing.T) {
 	f.awaitOutput(f.owner, "no majority shows which replica is right", "volumes")
 }
 
-// With two cells, the second replica has no vote: its failure stops nothing, and only an operator lets it take over.
+// With two cells, the failure of the spare stops nothing, and only an operator lets the spare take over.
 func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	testenv.Full(t)
 	if !inPrivateMounts(t) {
@@ -238,24 +238,23 @@ func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	f.applyText("stateful db { module file://%s; sha256 %x; replication sync; volume data /data size=64mb; mem 64mb\n"+
 		"capabilities kv_read,kv_write,clock,random,env,stdio,fs_read,fs_write }", f.Program("hello.wasm"), sha256.Sum256(module))
 	f.served(f.Running(), "ok")
-	f.awaitOutput(f.owner, "fsync waits for only one host", "volumes")
 	f.awaitOutput(f.owner, "ada\n", "wasm", "invoke", "--function", "sign", "db", "ada")
 
-	learner := f.others()[0]
-	f.must(learner.Kill())
+	spare := f.others()[0]
+	f.must(spare.Kill())
 	f.served(f.Running(), "degraded")
 	f.awaitOutput(f.owner, "ada\nbob\n", "wasm", "invoke", "--function", "sign", "db", "bob")
-	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"), learner.Start(t.Context()))
+	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"), spare.Start(t.Context()))
 	f.served(f.Running(), "ok")
 	if output := f.volume(0, "scrub"); strings.Count(output, "matches the others") != 2 {
 		t.Fatalf("the scrub printed %q", output)
 	}
 
 	f.must(f.owner.Kill())
-	f.awaitOutput(learner, "colloid volumes promote", "volumes")
+	f.awaitOutput(spare, "colloid volumes promote", "volumes")
 	f.volume(1, "promote") // nobody confirms
 	f.volume(0, "promote", "--yes")
-	f.awaitOutput(learner, "ada\nbob\ncyd\n", "wasm", "invoke", "--function", "sign", "db", "cyd")
+	f.awaitOutput(spare, "ada\nbob\ncyd\n", "wasm", "invoke", "--function", "sign", "db", "cyd")
 }
 
 // No cell can open a TCP connection to the third, so its replica depends on the cluster network.

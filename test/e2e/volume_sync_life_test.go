@@ -158,8 +158,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.expectCount(6)
 }
 
-// Each owner leaves in turn, so the volume moves to a spare cell, loses a replica, and moves between two cells once
-// the operator has accepted a single voter.
+// Each owner leaves in turn, so the volume moves to a spare cell, loses a replica, and moves between the last two cells.
 func TestSyncVolumeOutlivesItsCells(t *testing.T) {
 	testenv.Soak(t)
 	if !inPrivateMounts(t) {
@@ -183,10 +182,6 @@ func TestSyncVolumeOutlivesItsCells(t *testing.T) {
 	leave(1)
 	f.served(f.Running(), "ok")
 	leave(2)
-	f.awaitOutput(f.owner, "no other host can replace", "volumes")
-	f.expectRefusal("would lose its majority", "cells", "leave")
-
-	f.run(f.owner, 0, "apply", "--yes", "-f", f.file("replication sync; replication_factor 2; volume data /data size=64mb"))
 	f.served(f.Running(), "ok")
 	leave(3)
 }

@@ -65,6 +65,8 @@ type blockReplica struct {
 	peers    []*blockpb.Peer
 	sent     *blockpb.Status
 	mount    *blockMount
+
+	successor uint64 // takes over once a shutdown has ended the mount
 }
 
 type blockMount struct {
@@ -91,9 +93,11 @@ func (b *blockd) config() synchronous.Config {
 func (b *blockd) powerOff() {
 	b.down = true
 	b.run = 0
+	b.isStopping = false
 	for _, r := range b.replicas {
 		r.process = nil
 		r.want = nil
+		r.successor = 0
 		r.mount = nil
 	}
 }
@@ -249,6 +253,11 @@ func (b *blockd) drive(r *blockReplica) *blockpb.Status {
 		return &blockpb.Status{Group: r.group, Absent: true}
 	}
 
+	if want.GetGeneration() > r.identity.Generation {
+		b.beginGeneration(r, want)
+		return r.describe(r.process.Status())
+	}
+
 	if want != nil {
 		r.peers = want.Peers
 	}
@@ -259,12 +268,17 @@ func (b *blockd) drive(r *blockReplica) *blockpb.Status {
 	}
 
 	process.SetMembers(members)
+	process.ExcusePeer(want.GetExcusePeer())
 	process.Tick()
 	if want.GetCampaign() {
 		process.Campaign()
 	}
 	if to := want.GetTransfer(); to != 0 {
 		process.Transfer(to)
+	}
+
+	if b.isStopping && r.successor != 0 {
+		process.Transfer(r.successor)
 	}
 
 	process.Scrub(want.GetScrub())
@@ -274,13 +288,35 @@ func (b *blockd) drive(r *blockReplica) *blockpb.Status {
 	}
 
 	s := process.Status()
-	if s.Leading && s.State.Formatted && r.history.noteOwner(b.node, s.Term) {
+	if s.Notes.Diverged {
+		b.node.world.fail("VOLUME", "the replica of %s on n%d has diverged", r.group, b.node.Index)
+	}
+	if s.Leading && s.State.Formatted && r.history.noteOwner(b.node, s.Generation+s.Term) {
+		r.history.ticket = s.State.Ticket
 		r.history.members = s.State.Members
 	}
 
 	status := r.describe(s)
 	status.Serving = isServing
 	return status
+}
+
+// beginGeneration recovers the volume from a replica, or replaces a replica that predates such a recovery.
+func (b *blockd) beginGeneration(r *blockReplica, want *blockpb.Desired) {
+	w := b.node.world
+	if want.Action == blockpb.Action_ACTION_JOIN {
+		*r = *b.create(want)
+	} else {
+		r.identity.Generation = want.Generation
+		r.identity.Replica = w.random.Uint64()>>2 + 1
+		r.mount = nil
+		self := store.Member{Replica: r.identity.Replica, Cell: want.Cell, Voter: true}
+		if err := replica.Recover(r.files, self, want.Generation); err != nil {
+			w.fail("VOLUME", "n%d cannot recover %s: %w", b.node.Index, r.group, err)
+		}
+	}
+
+	b.open(r)
 }
 
 // driveMount mounts, uses and unmounts the volume, and reports whether it is being served.
@@ -388,6 +424,9 @@ func (r *blockReplica) describe(s replica.Status) *blockpb.Status {
 		status.LastIndex = s.LastIndex
 	}
 
+	if s.State.Ticket.Exists() {
+		status.CastingVote = &blockpb.CastingVote{Held: s.Casting.Held, Denied: s.Casting.Denied, Protected: s.Casting.Protected}
+	}
 	if s.Scrub.Index != 0 {
 		status.Scrub = &blockpb.Scrub{Index: s.Scrub.Index, Sum: s.Scrub.Sum}
 	}

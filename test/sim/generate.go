@@ -23,7 +23,7 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	// Most clusters are as "colloid init" sets them up. Of the others, half are signed too.
 	isDefault := seed%variantOneIn != 0
 	s.Signed = isDefault || seed%(2*variantOneIn) != 0
-	s.Synchronous = isDefault && cells >= 3
+	s.Synchronous = isDefault
 	if g.has(NetworkFaults) && g.random.IntN(2) == 0 {
 		s.Network = NetworkOptions{Loss: g.random.Float64() * 0.05, DelayMax: g.milliseconds(1, 40)}
 	}

@@ -60,6 +60,18 @@ func (w *World) mayBeUnavailable(h *groupHistory) bool {
 	}
 
 	voters, present := w.countVoters(h)
+	if h.ticket.Exists() {
+		voters++
+	}
+
+	// Only an owner has the casting vote for sure. A former one may have its successor's ticket in its log.
+	for _, m := range h.members {
+		isHolder := m.Replica == h.ticket.Replica && wire.CellID(m.Cell) == h.owner
+		if isHolder && slices.ContainsFunc(w.nodes, func(n *Node) bool { return hasReplica(n, m) }) {
+			present++
+		}
+	}
+
 	return present <= voters/2 || w.forgot
 }
 

@@ -85,8 +85,8 @@ func (b *blockd) linger() {
 	b.isStopping = true
 	b.tell(func(c *synchronous.Driver) { c.HelperListed(b.describe()) })
 	for _, r := range b.replicas {
-		if successor := r.want.GetSuccessor(); successor != 0 && r.mount != nil {
-			r.process.Transfer(successor)
+		if r.mount != nil {
+			r.successor = r.want.GetSuccessor()
 		}
 	}
 

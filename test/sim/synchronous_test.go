@@ -11,7 +11,7 @@ import (
 
 const synchronousKey = "stateful.sync"
 
-// startSynchronous applies a workload with a synchronous volume, and waits until it writes to three replicas.
+// startSynchronous applies a workload with a synchronous volume, and waits until it writes to its replicas.
 func startSynchronous(t *testing.T, w *World) {
 	t.Helper()
 	raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/db", Stateful: true, Replicas: 1,
@@ -28,8 +28,8 @@ func startSynchronous(t *testing.T, w *World) {
 
 func TestAShutdownOfAllMachinesLetsTheOwnerSave(t *testing.T) {
 	t.Parallel()
-	for _, seed := range seeds(3) {
-		w := form(t, Options{Seed: seed, Cells: 3 + int(seed%3), Synchronous: true})
+	for _, seed := range seeds(5) {
+		w := form(t, Options{Seed: seed, Cells: 1 + int(seed%5), Synchronous: true})
 		startSynchronous(t, w)
 
 		w.shutDownAll()

@@ -60,6 +60,7 @@ type groupHistory struct {
 	// Only synchronous volumes have these.
 	acknowledged uint64 // the counter
 	members      []store.Member
+	ticket       store.Ticket
 }
 
 func (h *volumeHistory) snapshot(id [32]byte) volumeSnapshot {

@@ -150,6 +150,7 @@ const retiredInfix = ".retired-"
 // retiredSpace is the disk space of a volume's retired replicas. It is polled, because an operator deletes them by hand.
 type retiredSpace struct {
 	mib         atomic.Uint32
+	hasUnmerged atomic.Bool // see blockpb.Status
 	isMeasuring atomic.Bool
 	due         time.Time
 }
@@ -165,6 +166,7 @@ func (s *retiredSpace) current(directory string) uint32 {
 	s.isMeasuring.Store(true)
 	go func() {
 		s.mib.Store(uint32(diskbudget.Allocated(directory+retiredInfix+"*/*") >> 20))
+		s.hasUnmerged.Store(diskbudget.Allocated(directory+retiredInfix+"*"+blockpb.UnmergedSuffix+"/*") > 0)
 		s.isMeasuring.Store(false)
 	}()
 

@@ -393,7 +393,11 @@ func (v *volume) retire() error {
 		return fmt.Errorf("cannot rebuild the replica: delete some of the old ones, %s*", prefix)
 	}
 
-	return v.moveTo(prefix + time.Now().UTC().Format("20060102T150405.000Z")) // fails if the name is taken
+	path := prefix + time.Now().UTC().Format("20060102T150405.000Z")
+	if notes := v.last.Notes; len(notes.Won) > 0 || notes.Diverged {
+		path += blockpb.UnmergedSuffix
+	}
+	return v.moveTo(path) // fails if the name is taken
 }
 
 func (v *volume) moveTo(path string) error {
@@ -482,6 +486,7 @@ func (v *volume) tick(want *blockpb.Desired) {
 	}
 
 	v.replica.SetMembers(members)
+	v.replica.ExcusePeer(want.GetExcusePeer())
 	v.replica.Tick()
 	if to := want.GetTransfer(); to != 0 && v.mount == nil {
 		v.replica.Transfer(to)
@@ -505,6 +510,13 @@ func (v *volume) handOver() (done bool) {
 	return status.HasLeader && !status.Leading
 }
 
+func describeCastingVote(s *replica.Status, status *blockpb.Status) {
+	status.Diverged = s.Notes.Diverged
+	if s.State.Ticket.Exists() {
+		status.CastingVote = &blockpb.CastingVote{Held: s.Casting.Held, Denied: s.Casting.Denied, Protected: s.Casting.Protected}
+	}
+}
+
 func (v *volume) publish(s *replica.Status) {
 	status := &blockpb.Status{
 		Group: v.group, Volume: v.identity.Volume, Generation: v.identity.Generation, Replica: v.identity.Replica,
@@ -523,10 +535,12 @@ func (v *volume) publish(s *replica.Status) {
 	}
 
 	describeSickness(s, status)
+	describeCastingVote(s, status)
 	status.Links = v.describeLinks()
 	status.Pause = v.pauses.last
 	status.DiskFaults = v.faults.recent()
 	status.RetiredMib = v.retired.current(v.directory)
+	status.Unmerged = v.retired.hasUnmerged.Load()
 	if s.Leading {
 		status.Committed = s.State.Index
 	}

@@ -269,6 +269,10 @@ func (c *Driver) HelperStatus(status *blockpb.Status) {
 	if status.HasLeader || g.local == nil || g.local.HasLeader {
 		g.hadLeader = c.host.Now()
 	}
+	if g.local.GetCastingVote().GetProtected() {
+		g.inStep = c.host.Wall().Add(-workload.SyncFailoverAfterMin * time.Second) // blockd takes that long to miss a leader
+	}
+
 	g.local = status
 	if status.Absent {
 		g.local = nil

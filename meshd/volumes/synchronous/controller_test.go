@@ -369,18 +369,6 @@ func TestADeadReplicaIsRebuiltInAnotherZone(t *testing.T) {
 	c.expectVoters(1, 2, 5)
 }
 
-func TestTwoCellsHaveOneVoter(t *testing.T) {
-	c := newCell(t, 2)
-	c.c.HelperStatus(c.status(1, 1, 1))
-	c.report(2, c.status(2, 1))
-	c.wait(time.Second)
-	c.expectVoters(1)
-	var status api.Status
-	if c.c.Status(&status); len(c.command.Members) != 2 || len(status.Alarms) == 0 {
-		t.Fatalf("got %v and the alarms %v, want a learner and a warning", c.command, status.Alarms)
-	}
-}
-
 func TestDrainStopsTheWorkloadOnlyOnceTheDestinationIsReady(t *testing.T) {
 	c := newCell(t, 4)
 	c.settle(1)

@@ -134,7 +134,7 @@ type distances struct {
 // settledVoters returns the cells that vote, or nil while the volume is still getting its followers.
 func (d *distances) settledVoters() (cells []wire.CellID) {
 	members := d.members()
-	if owner, _ := d.owner(); owner == 0 || countVoters(members) < 3 {
+	if owner, _ := d.owner(); owner == 0 || d.quorum().size() < d.plannedVoters() {
 		return nil
 	}
 
@@ -146,12 +146,20 @@ func (d *distances) settledVoters() (cells []wire.CellID) {
 	return cells
 }
 
+// plannedVoters returns the number of voters from which on the volume no longer looks for its first followers.
+func (d *distances) plannedVoters() int {
+	if d.demand == nil {
+		return 2
+	}
+	return max(2, min(d.demand.Factor, 3))
+}
+
 // commitTime returns the round trip for which a commit would wait if a cell owned the volume. Followers that are down
 // count: they will return, and an owner stays where it is.
 func (d *distances) commitTime(owner wire.CellID) time.Duration {
 	voters := d.settledVoters()
 	if voters == nil {
-		if d.demand == nil || d.demand.Factor < 3 {
+		if d.demand == nil || d.demand.Factor < 2 {
 			return 0 // the owner acknowledges writes alone
 		}
 		return d.commitTimeAmongAll(owner, d.demand.Factor)

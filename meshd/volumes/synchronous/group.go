@@ -59,6 +59,7 @@ type group struct {
 
 	local       *blockpb.Status // nil if blockd has no replica
 	hadLeader   clock.Instant   // when the local replica last had a leader, or was first seen
+	inStep      time.Time       // when it was last known to be one of two with every commit, or zero
 	sent        *blockpb.Desired
 	published   clock.Instant
 	answered    volumes.Answer
@@ -240,9 +241,12 @@ func (g *group) leaderReport() *blockpb.Report {
 	return nil
 }
 
-// members returns the newest known Raft configuration. Of equally new ones it prefers the owner's, which also says
-// how far each member has got.
-func (g *group) members() []*blockpb.Member {
+// members returns the members of the newest known Raft configuration.
+func (g *group) members() []*blockpb.Member { return g.configuration().GetMembers() }
+
+// configuration returns the status with the newest Raft configuration, or nil. Of equally new ones it prefers the owner's, which
+// also says how far each member has got.
+func (g *group) configuration() *blockpb.Status {
 	_, report := g.owner()
 	newest := report.GetStatus()
 	for _, cell := range g.takeCensus().replicas {
@@ -250,13 +254,13 @@ func (g *group) members() []*blockpb.Member {
 			newest = status
 		}
 	}
-	return newest.GetMembers()
+	return newest
 }
 
 // works reports whether a report, which may be nil, describes a replica that is running.
 func works(report *blockpb.Report) bool {
 	s := report.GetStatus()
-	hasStopped := s.GetClosed() || s.GetDamaged()
+	hasStopped := s.GetClosed() || s.GetDamaged() || s.GetDiverged()
 	return report != nil && !report.Offline && !hasStopped
 }
 
@@ -311,6 +315,7 @@ func (g *group) step() {
 type role struct {
 	workloads    int
 	membersIndex uint64
+	generation   uint64 // an owner that has been superseded must still know that if it boots alone
 }
 
 // saveRole has the store saved when the volume's workloads or members change. A replica holds acknowledged writes from its
@@ -321,7 +326,7 @@ func (g *group) saveRole() {
 		return
 	}
 
-	current := role{membersIndex: g.local.MembersIndex}
+	current := role{membersIndex: g.local.MembersIndex, generation: g.current().generation}
 	if g.demand != nil {
 		current.workloads = len(g.demand.Keys)
 	}
@@ -433,20 +438,12 @@ func (g *group) shouldMount() bool {
 // hasEnoughVoters reports whether a new volume may take its first write. Otherwise the writes of its first seconds would
 // be acknowledged by one cell alone.
 func (g *group) hasEnoughVoters() bool {
-	if g.demand.Factor < 3 || g.countAllowing() < 3 {
-		return true
-	}
-	return countVoters(g.local.Members) >= 3
+	wanted := g.firstVoters()
+	return wanted <= 1 || (quorumOf(g.local).size() >= wanted && (isProtected(g.local) || g.local.Attached))
 }
 
-func countVoters(members []*blockpb.Member) (n int) {
-	for _, m := range members {
-		if m.Voter {
-			n++
-		}
-	}
-	return n
-}
+// firstVoters returns the number of voters for which a new volume waits.
+func (g *group) firstVoters() int { return min(g.demand.Factor, g.countAllowing(), 3) }
 
 // localVolume returns the ID of the volume that the local replica belongs to, or 0. A damaged replica may not know it any
 // more, but this cell's last report does.
@@ -461,7 +458,7 @@ func (g *group) isObsolete() bool {
 	if volume != 0 && g.removed[volume] {
 		return true
 	}
-	if volume == 0 || current.volume == 0 || g.local.Damaged { // its contents are unknown
+	if volume == 0 || current.volume == 0 || g.local.Damaged || g.local.Diverged { // its contents are unknown
 		return false
 	}
 
@@ -576,6 +573,8 @@ func (g *group) shouldCampaign() bool {
 	owner, _ := g.owner()
 	switch {
 	case g.local.HasLeader || g.isBehind(g.local):
+		return false
+	case g.local.CastingVote != nil && g.triage.isClone(g.self): // it could win the ticket of its original
 		return false
 	case owner == 0 || (owner == g.self && !g.isMoving()): // this cell displaces no owner
 		return true
@@ -737,8 +736,12 @@ func offline(old *blockpb.Report, problem string) *blockpb.Report {
 	s := old.Status
 	status := &blockpb.Status{
 		Volume: s.Volume, Generation: s.Generation, Replica: s.Replica, Term: s.Term, Formatted: s.Formatted, Size: s.Size,
-		Members: s.Members, MembersIndex: s.MembersIndex, Committed: s.Committed, Problem: problem,
+		Members: s.Members, MembersIndex: s.MembersIndex, Committed: s.Committed, Problem: problem, Diverged: s.Diverged,
 	}
+	if s.CastingVote != nil {
+		status.CastingVote = &blockpb.CastingVote{Denied: s.CastingVote.Denied}
+	}
+
 	return &blockpb.Report{Status: status, Led: old.Led, Rival: old.Rival, Offline: true, Scrubbed: old.Scrubbed,
 		FailedScrub: old.FailedScrub, Unverified: old.Unverified}
 }
@@ -755,6 +758,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	g.describeScrub(report, old)
 
 	report.Unverified = g.unverifiedCopy(old)
+	report.InStepUntil = g.triage.inStepUntil(old)
 	report.Flight = g.triage.lastFlight(old)
 	if old.GetStatus().GetVolume() == s.Volume {
 		// A replica that is closed, or is being rebuilt, must not suggest that the volume never held data.

@@ -3,7 +3,6 @@ package synchronous
 import (
 	"cmp"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
@@ -219,8 +218,7 @@ func (l *leader) updateFactor() {
 	case l.demand != nil:
 		l.factor = l.demand.Factor
 	case l.factor == 0:
-		// Learners may be replacements, and do not count, except the second of two replicas, which only follows.
-		l.factor = max(countVoters(l.local.Members), min(len(l.local.Members), 2))
+		l.factor = quorumOf(l.local).size() // learners may be replacements
 	}
 }
 
@@ -249,7 +247,7 @@ func (l *leader) chooseReplicas() {
 	invited = l.addSpares(invited, factor, l.usable)
 	invited = l.volumes.Retain(invited, present, factor)
 	if !l.local.Formatted {
-		// A new volume waits for three voters. A drained cell keeps the replicas of older volumes that have nowhere
+		// A new volume waits for its voters. A drained cell keeps the replicas of older volumes that have nowhere
 		// else to go, so it can take this one on the same terms.
 		invited = l.addSpares(invited, min(factor, 3), l.canStore)
 	}
@@ -322,9 +320,6 @@ func (l *leader) addSpares(members []wire.CellID, enough int, usable func(wire.C
 
 // command adds the leader's part to a command.
 func (l *leader) command(d *blockpb.Desired) {
-	// Two voters would stop when either fails, so a second replica only follows, except to take over.
-	seats := l.seats(l.local.Members)
-	allVote := len(l.invited) >= 3 || seats > 0
 	replicas := l.replicas()
 	isComplete := true
 	for _, cell := range l.invited {
@@ -333,20 +328,18 @@ func (l *leader) command(d *blockpb.Desired) {
 			isComplete = false
 			continue
 		}
-		isVoter := allVote || cell == l.self || cell == l.destination
-		d.Members = append(d.Members, &blockpb.Member{Replica: report.Status.Replica, Cell: uint64(cell), Voter: isVoter})
+		d.Members = append(d.Members, &blockpb.Member{Replica: report.Status.Replica, Cell: uint64(cell), Voter: true})
 	}
 
-	if !isComplete {
-		// Until every invited cell has a replica, no member gains or loses a vote. The list above is too short: it could
-		// promote a second voter before a third exists, or drop a voter before its replacement exists.
-		for _, wanted := range d.Members {
-			wanted.Voter = l.memberOn(wire.CellID(wanted.Cell)).GetVoter()
+	// Until every invited cell has a replica, the list is too short, and could drop a voter before its replacement exists.
+	for _, m := range quorumOf(l.local).voters {
+		isWanted := slices.ContainsFunc(d.Members, func(other *blockpb.Member) bool { return other.Replica == m.Replica })
+		if !isWanted && !isComplete {
+			d.Members = append(d.Members, &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: true})
 		}
-		seats = math.MaxInt
 	}
 
-	d.Members = l.fillSeats(d.Members, seats)
+	d.ExcusePeer = l.shouldExcusePeer()
 	d.Successor = l.successor()
 	d.Scrub = l.scrub
 	if l.handingOver {
@@ -355,43 +348,14 @@ func (l *leader) command(d *blockpb.Desired) {
 	}
 }
 
-// seats returns the number of voters that the volume keeps even if their cells have departed, so that a flush never needs
-// fewer copies unless an operator lowers the factor. It is 0 if the owner may acknowledge writes alone.
-func (g *group) seats(members []*blockpb.Member) int {
-	seats := countVoters(members)
-	if g.demand != nil {
-		seats = min(seats, g.demand.Factor)
-	} else if g.lead != nil {
-		seats = min(seats, g.lead.factor)
-	}
-
-	if seats < 3 {
-		return 0
-	}
-	return seats
-}
-
-// fillSeats adds present voters to the wanted members until there are enough. It prefers those that still answer.
-func (l *leader) fillSeats(wanted []*blockpb.Member, seats int) []*blockpb.Member {
-	for _, responding := range []bool{true, false} {
-		for _, m := range l.local.Members {
-			isWanted := slices.ContainsFunc(wanted, func(other *blockpb.Member) bool { return other.Replica == m.Replica })
-			isNext := m.Voter && !isWanted && m.Responding == responding
-			if isNext && len(wanted) < seats {
-				wanted = append(wanted, &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: true})
-			}
-		}
-	}
-	return wanted
-}
-
 // successor returns the replica that should take over if this host shuts down, or 0.
 func (l *leader) successor() uint64 {
-	if l.waitsForOwner() || l.seats(l.local.Members) == 0 {
+	if l.waitsForOwner() {
 		return 0
 	}
 
 	// A voter that lags catches up during the transfer, which is still much quicker than waiting for failover_after.
+	// One of two may be far behind, and could not take over later either.
 	var lagging uint64
 	for _, cell := range l.triage.heirs() {
 		m := l.memberOn(cell)
@@ -400,7 +364,7 @@ func (l *leader) successor() uint64 {
 		case cell == l.self || !isVoting || !l.usable(cell):
 		case m.Current:
 			return m.Replica
-		default:
+		case l.local.CastingVote == nil:
 			lagging = cmp.Or(lagging, m.Replica)
 		}
 	}

@@ -142,9 +142,9 @@ func (c *Driver) CheckLeave() error {
 			return fmt.Errorf("no other host can take volume %s\n"+
 				"  Add a host that allows synchronous volumes and has enough free space.", g.name)
 		}
-		if g.keepsOwnSeat() && !g.hasMajorityElsewhere() {
+		if g.wouldShrink() && !g.hasMajorityElsewhere() {
 			return fmt.Errorf("volume %s would lose its majority\n"+
-				"  Wait until its other replicas are healthy, add a host, or lower its replication_factor.", g.name)
+				"  Wait until its other replicas are healthy, or add a host.", g.name)
 		}
 	}
 
@@ -158,40 +158,27 @@ func (c *Driver) allCells() (cells []wire.CellID) {
 	return cells
 }
 
-// keepsOwnSeat reports whether this cell would remain a voter after leaving, because no other can replace it.
-func (g *group) keepsOwnSeat() bool {
-	voters := slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool { return !m.Voter })
+// wouldShrink reports whether this cell is a voter that no other can replace.
+func (g *group) wouldShrink() bool {
+	voters := g.quorum().voters
 	hasSpare := slices.ContainsFunc(g.allCells(), func(cell wire.CellID) bool { return g.canReceive(cell) && !hasCell(voters, cell) })
-	return hasCell(voters, g.self) && !hasSpare && g.seats(voters) == len(voters)
+	return hasCell(voters, g.self) && !hasSpare
 }
 
-// hasMajorityElsewhere reports whether the volume would accept writes without this cell, and without any other that is
-// leaving.
+// hasMajorityElsewhere reports whether the volume would accept writes once this cell, and any other that is leaving, has lost its
+// vote.
 func (g *group) hasMajorityElsewhere() bool {
-	others := 0
-	for _, m := range g.members() {
+	leaves := func(m *blockpb.Member) bool {
 		cell := wire.CellID(m.Cell)
-		stays := cell != g.self && g.member(cell).State != schema.Leaving
-		if m.Voter && stays && g.isCurrent(m) {
-			others++
-		}
+		return cell == g.self || g.member(cell).State == schema.Leaving
 	}
-	return others > countVoters(g.members())/2
-}
-
-// dependsOnSelf reports whether this cell must not leave yet.
-func (g *group) dependsOnSelf() bool {
-	if !g.keepsOwnSeat() {
-		return hasCell(g.members(), g.self)
-	}
-	owner, _ := g.owner()
-	return owner == g.self || !g.hasMajorityElsewhere()
+	return quorum{voters: slices.DeleteFunc(g.quorum().voters, leaves)}.isMajority(g.isCurrent)
 }
 
 // Dependent implements volumes.Driver.
 func (c *Driver) Dependent() string {
 	for _, g := range c.sortedGroups() {
-		if g.dependsOnSelf() {
+		if hasCell(g.members(), g.self) {
 			return g.name
 		}
 	}

@@ -18,21 +18,15 @@ type triage struct{ *group }
 // The leader's report may be the last one before its host failed. So it has to show that the leader has missed this
 // replica, and the others must still hear a leader themselves.
 func (t triage) canRebuild() bool {
-	members := t.leaderReport().GetStatus().GetMembers()
-	live := 0
-	for _, m := range members {
-		cell := wire.CellID(m.Cell)
-		switch {
-		case !m.Responding:
-		case cell == t.self:
-			return false
-		case !m.Voter:
-		case t.isUp(m) && t.reports[cell].Status.HasLeader && !t.member(cell).Suspected:
-			live++
-		}
+	leader := t.leaderReport().GetStatus()
+	if slices.ContainsFunc(leader.GetMembers(), func(m *blockpb.Member) bool { return m.Responding && wire.CellID(m.Cell) == t.self }) {
+		return false
 	}
 
-	return live > countVoters(members)/2
+	return commitQuorum(leader).isMajority(func(m *blockpb.Member) bool {
+		cell := wire.CellID(m.Cell)
+		return m.Responding && t.isUp(m) && t.reports[cell].Status.HasLeader && !t.member(cell).Suspected
+	})
 }
 
 // canRescue reports whether this cell has a damaged replica from which the volume could continue. Such a replica may not

@@ -40,18 +40,20 @@ func (c *cell) forget(id wire.CellID) {
 	c.wait(2 * rebuildDelay)
 }
 
-func TestADepartedVoterKeepsItsSeatUntilTheFactorIsLowered(t *testing.T) {
+func TestOnlyAnOperatorShrinksAVolume(t *testing.T) {
 	c := newCell(t, 3)
 	c.settle(1)
-	c.forget(3)
-	c.expectVoters(1, 2, 3)
+	c.kill(3)
 
 	c.spec = nil // stopping the workload lowers nothing
 	c.changes++
 	c.wait(time.Minute)
 	c.expectVoters(1, 2, 3)
 
-	c.spec = specOf(t, "replication sync; replication_factor 2; volume data /data")
+	c.forget(3)
+	c.expectVoters(1, 2)
+
+	c.spec = specOf(t, "replication sync; replication_factor 1; volume data /data")
 	c.changes++
 	c.wait(time.Second)
 	c.expectVoters(1)
@@ -81,15 +83,12 @@ func TestAVoterLeavesOnlyIfTheMajorityRemains(t *testing.T) {
 	if err := e.BeginLeave(time.Minute, false, false); err != nil {
 		t.Fatal(err)
 	}
-	if done, err := e.ContinueLeave(); !done {
-		t.Errorf("with two other healthy voters, the cell waits: %v", err)
+	if done, _ := e.ContinueLeave(); done {
+		t.Error("the cell leaves while it still votes")
 	}
 
 	c.kill(3)
-	if done, _ := e.ContinueLeave(); done {
-		t.Error("the cell leaves although another voter has failed meanwhile")
-	}
-	if err := e.BeginLeave(time.Minute, false, false); err == nil || !strings.Contains(err.Error(), "replication_factor") {
+	if err := e.BeginLeave(time.Minute, false, false); err == nil || !strings.Contains(err.Error(), "add a host") {
 		t.Errorf("got %v, want a refusal with a remedy", err)
 	}
 }

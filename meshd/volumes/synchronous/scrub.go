@@ -35,7 +35,7 @@ func (l *leader) planScrub() {
 
 	// A scrub lasts until its result is in the report, which also resets the schedule.
 	isRunning := l.local.Scrub != nil && l.local.Scrub.Index != finishedScrub(l.reports[l.self])
-	isBehind := func(m *blockpb.Member) bool { return !m.Current && !l.isVacant(m) }
+	isBehind := func(m *blockpb.Member) bool { return !m.Current }
 	allTakePart := l.local.Formatted && !slices.ContainsFunc(l.local.Members, isBehind)
 	if isDue && !isRunning && allTakePart {
 		// blockd begins a scrub unless one has begun at or after this log index.
@@ -162,7 +162,7 @@ func (g *group) isOutvoted(cell wire.CellID, index uint64) bool {
 	own := g.reports[cell].Status.Scrub.Sum
 
 	// A single voter is a majority, but two copies that differ do not show which one is right.
-	needed := max(countVoters(g.members())/2+1, 2)
+	needed := max(g.quorum().size()/2+1, 2)
 	votes := map[uint64]int{} // by checksum
 	for _, m := range g.scrubbedMembers(index) {
 		report := g.reports[wire.CellID(m.Cell)]

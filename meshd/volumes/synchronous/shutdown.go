@@ -18,11 +18,17 @@ func (c *Driver) isStopping(cell wire.CellID) bool { return c.hosts[cell].GetSto
 func (l *leader) dispensable() (cells []uint64) {
 	remains := func(m *blockpb.Member) bool { return m.Voter && m.Responding && !l.isStopping(wire.CellID(m.Cell)) }
 	for _, m := range l.local.Members {
-		if m.Voter && l.isStopping(wire.CellID(m.Cell)) && l.isMajority(remains) {
+		if m.Voter && l.isStopping(wire.CellID(m.Cell)) && commitQuorum(l.local).isMajority(remains) {
 			cells = append(cells, m.Cell)
 		}
 	}
 	return cells
+}
+
+// shouldExcusePeer reports whether the leader should take the casting vote, which makes a stopping voter dispensable.
+func (l *leader) shouldExcusePeer() bool {
+	stopping := quorumOf(l.local).count(func(m *blockpb.Member) bool { return l.isStopping(wire.CellID(m.Cell)) })
+	return l.local.CastingVote != nil && stopping > 0 && !l.isStopping(l.self)
 }
 
 // isNeeded reports whether a shutdown of this host has to wait for the volume. It is already true before the shutdown, so that
@@ -30,6 +36,11 @@ func (l *leader) dispensable() (cells []uint64) {
 func (t triage) isNeeded() bool {
 	isOwnVote := func(m *blockpb.Member) bool { return m.Voter && wire.CellID(m.Cell) == t.self }
 	if !slices.ContainsFunc(t.local.Members, isOwnVote) || !t.mayBeUsedElsewhere() {
+		return false
+	}
+
+	// The other of two replicas can take over only through a handover.
+	if t.local.Leading && t.lead != nil && t.lead.successor() == 0 && !t.quorum().survives(t.self) {
 		return false
 	}
 

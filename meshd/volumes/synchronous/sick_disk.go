@@ -84,10 +84,9 @@ func (l *leader) hasBetterDisk(m *blockpb.Member) bool {
 	return !isSick(s) && (isFaster || !l.local.Slow)
 }
 
-// isMajority reports whether a condition holds for as many members as a commit needs.
+// isMajority reports whether a condition holds for as many members as a commit would need after a handover.
 func (l *leader) isMajority(holds func(*blockpb.Member) bool) bool {
-	members := slices.DeleteFunc(slices.Clone(l.local.Members), func(m *blockpb.Member) bool { return !holds(m) })
-	return len(members) > countVoters(l.local.Members)/2
+	return quorumOf(l.local).isMajority(holds)
 }
 
 // hasJustTakenOver reports whether the volume has recently fled to this cell.
@@ -150,7 +149,8 @@ func (r reporter) reportSickDisk(cell wire.CellID) {
 
 	severity := api.Warning
 	hint := "Check that disk, and the other programs that use it. The workload is not affected while the other replicas are healthy."
-	if owner, _ := r.owner(); owner == cell {
+	isOneOfTwo := s.CastingVote.GetProtected()
+	if owner, _ := r.owner(); owner == cell || isOneOfTwo {
 		hint = "Every commit waits for that disk. Check the disk and the other programs that use it, or drain the host."
 		if isUnusable(s) && r.demand != nil {
 			severity = api.Critical
@@ -196,9 +196,15 @@ func (r reporter) fastestSync() time.Duration {
 // degradedAlarm returns the alarm for a volume with too few healthy replicas. It blames a missing cell only if there is one.
 func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 	text := fmt.Sprintf("only %d of %d replicas are healthy", healthy, wanted)
+	if r.leaderReport().GetStatus().GetCastingVote().GetHeld() {
+		text += ", so new writes have only one copy"
+	}
+
 	members := r.members()
 	hint := "Wait for the remaining replicas to catch up or be repaired. Their hosts are all up."
-	if slices.ContainsFunc(members, func(m *blockpb.Member) bool { return !r.alive(wire.CellID(m.Cell)) }) || len(members) < wanted {
+	isDown := func(cell wire.CellID) bool { return !r.alive(cell) }
+	awaitsHost := len(members) < wanted && slices.ContainsFunc(r.allowing(), isDown)
+	if awaitsHost || slices.ContainsFunc(members, func(m *blockpb.Member) bool { return isDown(wire.CellID(m.Cell)) }) {
 		hint = "Bring the missing host back. If the cluster has a spare host, Colloid rebuilds the replica there after a minute."
 	}
 
@@ -219,11 +225,8 @@ func (r reporter) describeLaggard(l *blockpb.Laggard) string {
 
 	// The next owner commits nothing before a majority has caught up.
 	owner, _ := r.owner()
-	current := slices.DeleteFunc(slices.Clone(r.members()), func(m *blockpb.Member) bool {
-		return wire.CellID(m.Cell) == owner || !r.isCurrent(m)
-	})
-	voters := countVoters(r.members())
-	if voters < 3 || countVoters(current) > voters/2 || l.RateKib == 0 {
+	isReady := func(m *blockpb.Member) bool { return wire.CellID(m.Cell) != owner && r.isCurrent(m) }
+	if q := r.quorum(); !q.survives(owner) || q.isMajority(isReady) || l.RateKib == 0 {
 		return text
 	}
 

@@ -123,26 +123,16 @@ func (t triage) roomHint(cells ...wire.CellID) string {
 
 // starvedVoter returns a full host that keeps the remaining voters from starting a new owner, or 0. Its replica still votes,
 // but an owner serves only once a majority has stored its first entry.
-func (r reporter) starvedVoter() (starved wire.CellID) {
-	voters, able := countVoters(r.members()), 0
-	if r.leaderReport() != nil || r.countVotersUp() == voters {
+func (r reporter) starvedVoter() wire.CellID {
+	q := r.quorum()
+	isStarved := func(m *blockpb.Member) bool { return r.isUp(m) && r.reports[wire.CellID(m.Cell)].Status.Starved }
+	isAble := func(m *blockpb.Member) bool { return r.isUp(m) && !isStarved(m) }
+
+	i := slices.IndexFunc(q.voters, isStarved)
+	if i < 0 || r.leaderReport() != nil || q.count(r.isUp) == q.size() || q.isMajority(isAble) {
 		return 0
 	}
-
-	for _, m := range r.members() {
-		switch cell := wire.CellID(m.Cell); {
-		case !m.Voter || !r.isUp(m):
-		case r.reports[cell].Status.Starved:
-			starved = cell
-		default:
-			able++
-		}
-	}
-
-	if able > voters/2 {
-		return 0
-	}
-	return starved
+	return wire.CellID(q.voters[i].Cell)
 }
 
 func (g *group) describeShortage(cell wire.CellID) string {
@@ -283,7 +273,7 @@ func (g *group) fit(cell wire.CellID) placement.Storage {
 	case room >= need+ampleMiB:
 		return placement.StorageFits
 	case room >= need || !owner.GetStatus().GetFormatted():
-		// A new volume waits for three voters, and blockd names the disk that prevents it.
+		// A new volume waits for its voters, and blockd names the disk that prevents it.
 		return placement.StorageTight
 	}
 
@@ -303,13 +293,10 @@ func (l *leader) shouldLeaveFullDisk() bool {
 		return false
 	}
 
-	withRoom := 0
-	for _, m := range l.local.Members {
-		if cell := wire.CellID(m.Cell); m.Voter && m.Responding && cell != l.self && l.hasRoom(cell) {
-			withRoom++
-		}
-	}
-	return withRoom > countVoters(l.local.Members)/2
+	return l.isMajority(func(m *blockpb.Member) bool {
+		cell := wire.CellID(m.Cell)
+		return m.Responding && cell != l.self && l.hasRoom(cell)
+	})
 }
 
 // isCramped reports whether a replica should make way for one on a cell with more room. Until the volume has data, that
@@ -320,7 +307,7 @@ func (l *leader) isCramped(cell wire.CellID, present []wire.CellID) bool {
 		return false
 	}
 
-	// The spare may already have been invited, beside a replica that still holds its seat.
+	// The spare may already have been invited, beside a replica that still votes.
 	others := slices.DeleteFunc(slices.Clone(present), func(other wire.CellID) bool { return l.fit(other) != placement.StorageFits })
 	spare := l.spare(present, l.usable)
 	return len(others) >= l.factor || (spare != 0 && l.fit(spare) == placement.StorageFits)

@@ -103,18 +103,11 @@ func (g *group) isCurrent(m *blockpb.Member) bool {
 	return m.Current && g.isUp(m) && g.leaderReport() != nil
 }
 
-// isVacant reports whether a member only holds the seat of a cell that has departed.
-func (g *group) isVacant(m *blockpb.Member) bool { return g.departed(wire.CellID(m.Cell)) }
-
-func (g *group) countVotersUp() int {
-	return countVoters(slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool { return !g.isUp(m) }))
-}
-
 func (g *group) couldLead(m *blockpb.Member) bool {
 	return m.Voter && g.isUp(m) && !g.isBehind(g.reports[wire.CellID(m.Cell)].Status)
 }
 
-func (g *group) hasMajority() bool { return g.countVotersUp() > countVoters(g.members())/2 }
+func (g *group) hasMajority() bool { return g.quorum().isMajority(g.isUp) }
 
 // usedEarlier returns the most bytes that any former owner has seen in use. A new owner learns the size only once it has mounted
 // the volume. Until then the volume must not pass for an empty one, of which a release takes no snapshot.
@@ -147,7 +140,7 @@ func (r reporter) describe() api.VolumeStatus {
 		v.Factor = min(r.demand.Factor, max(r.countAllowing(), len(r.members())))
 	}
 
-	if r.waitsForOwner() || countVoters(r.members()) < 3 {
+	if r.waitsForOwner() || !r.quorum().survivesAnyLoss() {
 		v.Failover = "none"
 	} else {
 		v.FailoverAfterSeconds = r.failoverAfter()
@@ -201,12 +194,16 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	replica.Scrub = r.scrubResult(cell)
 	r.reportBadSectors(cell)
 	r.reportSickDisk(cell)
+	r.reportUnmergedWrites(cell)
 	if problem := r.reports[cell].HistoryProblem; problem != "" && r.alive(cell) {
 		r.raise(api.AlarmVolumeHistoryGap.Warning(fmt.Sprintf("on %v: %s", cell, problem),
 			"Fix that cause, and snapshots resume by themselves. The current data is not affected.").ForCell(cell))
 	}
 
 	replica.Damaged = s.Damaged
+	replica.Diverged = s.Diverged
+	replica.CastingVote = s.CastingVote != nil && !s.CastingVote.Denied
+	replica.InStepUntil = inStepTime(r.reports[cell])
 	replica.Mixed = isMixed(r.reports[cell])
 	isLastResort := (s.Rescuable || replica.Mixed) && !r.triage.canElect()
 	replica.HasData = (s.Complete && s.Formatted) || isLastResort
@@ -221,7 +218,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 		if m.Replica == s.Replica && !r.triage.isClone(cell) {
 			replica.Member = true
 			replica.Voter = m.Voter
-			replica.Current = r.isCurrent(m)
+			replica.Current = r.isCurrent(m) && (cell == owner || !r.configuration().CastingVote.GetHeld())
 			replica.LagBytes = uint64(m.Lag)
 		}
 	}
@@ -253,16 +250,13 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 
 // state returns the most urgent state that applies to the volume, and adds the alarm for it.
 func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
-	members := r.members()
-	voters := countVoters(members)
-	healthy := 0
-	for _, m := range members {
-		hasJoined := m.Voter || v.Factor < 3 // the second of two replicas only follows
+	voters := r.quorum().size()
+	healthy := r.quorum().count(func(m *blockpb.Member) bool {
 		s := r.reports[wire.CellID(m.Cell)].GetStatus()
-		isIntact := r.isUp(m) && !s.Unrepaired && !s.Starved
-		if isIntact && m.Current && hasJoined {
-			healthy++
-		}
+		return r.isUp(m) && m.Current && !s.Unrepaired && !s.Starved
+	})
+	if voters > 1 && !isProtected(r.configuration()) {
+		healthy = min(healthy, voters-1)
 	}
 
 	r.reportSilentReplicas()
@@ -289,19 +283,13 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "moving"
 	case !v.Serving:
 		return "starting"
-	case slices.ContainsFunc(members, r.isVacant) && r.countAllowing() < voters:
-		r.raise(api.AlarmVolumeDegraded.Warning(
-			fmt.Sprintf("only %d of %d replicas are healthy, "+
-				"because a host has left and no other host can replace it", healthy, voters),
-			"Add a host that allows synchronous volumes. Or lower replication_factor to accept fewer copies of each write."))
-		return api.VolumeDegraded
 	case healthy < max(v.Factor, voters):
 		r.raise(r.degradedAlarm(healthy, max(v.Factor, voters)))
 		return "degraded"
 	case voters < 3 && r.demand.Factor >= 3:
 		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
 		r.raise(api.AlarmVolumeNoFailover.Warning(
-			"there is no automatic failover with fewer than three replicas, and fsync waits for only one host",
+			"there is no automatic failover with fewer than three replicas",
 			r.thirdReplicaHint()+" To accept the risk instead, lower replication_factor."))
 	default:
 		r.reportDistantOwner()
@@ -333,7 +321,7 @@ func (r reporter) reportSilentReplicas() {
 
 // obstacle returns the reason why the group cannot get a working owner by itself, or "".
 func (r reporter) obstacle() (obstacle, hint string) {
-	voters := countVoters(r.members())
+	voters := r.quorum().size()
 	owner, _ := r.owner()
 	switch {
 	case r.host.Self().Booting:
@@ -345,8 +333,7 @@ func (r reporter) obstacle() (obstacle, hint string) {
 			"Bring that host back. Or delete the workload, run `" + cmdline.Format("colloid volumes rm %s", r.name) +
 				"` and apply the workload again."
 	case voters > 0 && !r.hasMajority():
-		return fmt.Sprintf("only %d of %d replicas are reachable and working, "+
-			"which is not a majority", r.countVotersUp(), voters), r.triage.recoveryHint()
+		return r.describeMinority()
 	case voters == 0 && r.hasData(r.current().volume) && !slices.ContainsFunc(r.replicas(), r.available):
 		return "none of the replicas works", r.triage.recoveryHint()
 	case voters > 0 && owner == r.self && r.isIsolatedFromMajority():
@@ -367,10 +354,8 @@ func (r reporter) obstacle() (obstacle, hint string) {
 
 // isIsolatedFromMajority covers what hasMajority cannot see: an isolated cell declares no other dead.
 func (g *group) isIsolatedFromMajority() bool {
-	answering := slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool {
-		return !g.isUp(m) || g.member(wire.CellID(m.Cell)).Suspected
-	})
-	return g.host.Self().Isolated && countVoters(answering) <= countVoters(g.members())/2
+	answers := func(m *blockpb.Member) bool { return g.isUp(m) && !g.member(wire.CellID(m.Cell)).Suspected }
+	return g.host.Self().Isolated && !g.quorum().isMajority(answers)
 }
 
 // Paused implements volumes.Volume.

@@ -71,6 +71,8 @@ func (g *group) Gate() (start, stop bool, why string) {
 		return false, false, "waiting for blockd"
 	case !g.hasCurrent() || g.local.Damaged:
 		return false, true, "this host has lost its volume's data: see `colloid volumes`"
+	case g.local.Diverged:
+		return false, true, "the replicas of its volume differ: see `colloid volumes`"
 	case g.isMoving():
 		return false, true, "its volume is moving"
 	case g.local.Reserved:
@@ -82,7 +84,7 @@ func (g *group) Gate() (start, stop bool, why string) {
 	case !g.local.Formatted && g.local.ShortCell != 0:
 		return false, false, "cannot create its volume: " + g.describeShortage(wire.CellID(g.local.ShortCell))
 	case !g.local.Formatted && g.demand != nil && !g.hasEnoughVoters():
-		return false, false, "waiting for three replicas of its new volume: see `colloid volumes`"
+		return false, false, fmt.Sprintf("waiting for %d replicas of its new volume: see `colloid volumes`", g.firstVoters())
 	}
 
 	return false, false, cmp.Or(g.local.Problem, "mounting its volume")
@@ -101,7 +103,7 @@ func (g *group) creationObstacle() (obstacle, hint string) {
 		return "no host that can run the workload allows synchronous volumes", "To allow them, " + allowHint + "."
 	case !g.isMajority(g.alive):
 		// Finding no data does not make a volume new, and two sides of a partition must not both create it.
-		return "the volume may already exist on a host that is down", "Bring a majority of the hosts back."
+		return "the volume may already exist on a host that is down", "Bring a majority of the hosts back, or remove those that are lost."
 	}
 
 	return "", ""

@@ -151,7 +151,7 @@ func (r *Replica) cancelCopy() {
 func (r *Replica) requestExtents() {
 	r.copy.sent = r.now()
 	r.copy.asked = cmp.Or(r.copy.asked, r.copy.sent)
-	r.config.Send(&Message{From: r.id, To: r.copy.leader, Request: new(r.copy.request)})
+	r.post(&Message{From: r.id, To: r.copy.leader, Request: new(r.copy.request)})
 }
 
 // retryCopy repeats a request that got no reply, and cancels the copy of an earlier term.
@@ -179,7 +179,7 @@ func (r *Replica) askForBound() {
 	if r.boundRequest.Term != status.GetTerm() {
 		r.boundRequest = CopyRequest{Term: status.GetTerm(), Began: r.now(), Plan: true, Since: math.MaxUint64}
 	}
-	r.config.Send(&Message{From: r.id, To: status.Lead, Request: new(r.boundRequest)})
+	r.post(&Message{From: r.id, To: status.Lead, Request: new(r.boundRequest)})
 }
 
 // continueCopy is called when the checkpoint that the copy was waiting for is durable. After the first it asks for

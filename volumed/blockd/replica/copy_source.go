@@ -136,7 +136,7 @@ func (s *copySource) sendCopy(to uint64, reply *CopyReply) {
 		reply.Newest = reply.State.Index
 	}
 
-	if s.config.Send(&Message{From: s.id, To: to, Reply: reply}) {
+	if s.post(&Message{From: s.id, To: to, Reply: reply}) {
 		s.pacer.noteSent(to, reply.size())
 	}
 }

@@ -51,12 +51,15 @@ func appendMessage(kind pb.EntryType, data []byte) *Message {
 // A hostile peer may stop a replica, but must not crash the process or write outside the device.
 func FuzzMessage(f *testing.F) {
 	change, _ := proto.Marshal(&pb.ConfChange{NodeId: new(uint64(3)), Context: make([]byte, 8)})
+	ticket, _ := proto.Marshal(new(ticketChange(store.Ticket{Witness: 1})).encode())
 	for _, m := range []*Message{
 		appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, length: sectorSize, data: sectorOf("hi")}.appendTo(nil))),
 		appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, offset: 1 << 40, length: 1, data: []byte("x")}.appendTo(nil))),
 		appendMessage(pb.EntryConfChange, change),
 		appendMessage(pb.EntryConfChangeV2, []byte("junk")),
 		appendMessage(pb.EntryNormal, newBatch(0, 0, operation{kind: opAcknowledge, length: 1, data: []byte{1}}.appendTo(nil))),
+		appendMessage(pb.EntryConfChange, ticket),
+		{Lineage: &Lineage{Position: Position{Index: 1, Term: 9}, Won: []store.Ticket{{Replica: 2}}}},
 		{Acknowledged: 9},
 		{SpaceRequest: &SpaceRequest{Allocated: -1, IsRescue: true}},
 		{SpaceOffer: &SpaceOffer{Limit: -9}},

@@ -23,7 +23,7 @@ type membership struct {
 	commits  [4]uint64
 	proposed uint64 // the index of the last change that this replica proposed
 
-	lastWrite uint64        // the index of the last applied entry that came from a mount
+	lastWrite uint64        // the index of the last applied entry that came from a mount, or was a ticket
 	recorded  time.Duration // when the members' positions were last proposed
 }
 
@@ -43,7 +43,7 @@ type Progress struct {
 func (r *Replica) progress() []Progress {
 	members := r.store.State.Members
 	all := make([]Progress, len(members))
-	r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+	r.visitProgress(func(id uint64, progress tracker.Progress) {
 		heard, ever := r.members.heard[id]
 		p := &all[indexOf(members, id)]
 		p.Responding = id == r.id || (ever && r.now()-heard < promiseTime)
@@ -53,6 +53,32 @@ func (r *Replica) progress() []Progress {
 
 	return all
 }
+
+// visitProgress calls visit with a leader's record of each member. The casting vote is none.
+func (r *Replica) visitProgress(visit func(id uint64, progress tracker.Progress)) {
+	r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		if id != store.CastingVote {
+			visit(id, progress)
+		}
+	})
+}
+
+// syncedIndex returns the last entry that a leader has on its own disk.
+func (r *Replica) syncedIndex() (index uint64) {
+	r.visitProgress(func(id uint64, progress tracker.Progress) {
+		if id == r.id {
+			index = progress.Match
+		}
+	})
+	return index
+}
+
+func (r *Replica) isVoter(replica uint64) bool {
+	i := indexOf(r.store.State.Members, replica)
+	return i >= 0 && r.store.State.Members[i].Voter
+}
+
+func (r *Replica) isLoneVoter() bool { return r.isVoter(r.id) && r.store.State.CountVoters() == 1 }
 
 func indexOf(members []store.Member, replica uint64) int {
 	return slices.IndexFunc(members, func(m store.Member) bool { return m.Replica == replica })
@@ -77,31 +103,51 @@ func (r *Replica) recordCommit() {
 	m.commits[len(m.commits)-1] = r.raft.BasicStatus().GetCommit()
 }
 
-// reconfigure proposes the next change towards the wanted members, if any. The leader calls it on each tick.
-func (r *Replica) reconfigure() {
-	m := &r.members
-	self := indexOf(m.wanted, r.id)
+// isChanging reports whether a change that this leader has proposed is not applied yet. A proposal beyond the end of the log
+// was dropped, and is not waited for.
+func (r *Replica) isChanging() bool {
 	_, last := r.store.Bounds()
+	return r.store.State.Index < min(r.members.proposed, last)
+}
 
-	// Raft allows one change at a time. A proposal beyond the end of the log was dropped, and is not waited for.
-	changing := r.store.State.Index < min(m.proposed, last)
-
-	// A leader never demotes itself, so one that is not a wanted voter leaves all changes to its successor.
-	staysVoter := self >= 0 && m.wanted[self].Voter
-	if !staysVoter || changing || !r.hasRoom() {
+// reconfigure proposes the next change of the members or the ticket, if any. The leader calls it on each tick.
+func (r *Replica) reconfigure() {
+	if r.isChanging() || !r.hasRoom() { // Raft allows one change at a time
 		return
 	}
 
-	kind, member, found := nextChange(r.store.State.Members, r.progress(), m.wanted)
-	if !found {
-		return
+	_, last := r.store.Bounds()
+	if c, ok := r.planChange(); ok && r.raft.ProposeConfChange(c.encode()) == nil {
+		r.members.proposed = last + 1
+	}
+}
+
+// planChange returns the next step towards the wanted members, with a casting vote if exactly two of them vote.
+func (r *Replica) planChange() (c change, ok bool) {
+	state := &r.store.State
+	wanted := r.members.wanted
+
+	// A leader never demotes itself, so one that is not a wanted voter leaves the members to its successor.
+	if self := indexOf(wanted, r.id); self >= 0 && wanted[self].Voter {
+		c.kind, c.member, ok = nextChange(state.Members, r.progress(), wanted)
 	}
 
-	change := &pb.ConfChange{Type: kind.Enum(), NodeId: new(member.Replica)}
-	change.Context = binary.LittleEndian.AppendUint64(nil, member.Cell)
-	if r.raft.ProposeConfChange(change) == nil {
-		m.proposed = last + 1
+	voters := state.CountVoters()
+	addsSecond := ok && voters == 1 && c.kind == pb.ConfChangeAddNode
+	removesSecond := ok && voters == 2 && r.isVoter(c.member.Replica)
+	switch {
+	case (addsSecond || removesSecond) && state.Ticket.Replica != r.id:
+		// A lone voter could never commit again under a ticket that it cannot win.
+		return ticketChange(store.Ticket{Replica: r.id}), true
+	case voters != 2 && state.Ticket.Exists() && !addsSecond:
+		return ticketChange(store.Ticket{}), true
+	case ok || voters != 2:
+		// With more voters, a new ticket could be committed without reaching the winner of the old one.
+		return c, ok
 	}
+
+	ticket, ok := r.renewal.next()
+	return ticketChange(ticket), ok
 }
 
 // learnMembers commits the entries that another replica has applied, if they change the members.
@@ -152,16 +198,12 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 		}
 	}
 
-	voters, _ := countVoters(members, progress)
-
-	// Two voters stop when either fails, so a single voter waits until it can pass through that state quickly.
-	wouldStayAtTwo := voters == 1 && len(ready) == 1 && len(behind) > 0
-	if len(ready) > 0 && !wouldStayAtTwo {
+	if len(ready) > 0 {
 		return pb.ConfChangeAddNode, ready[0], true
 	}
 
 	// No voter is demoted while a promotion is outstanding.
-	if len(ready)+len(behind) > 0 {
+	if len(behind) > 0 {
 		return 0, store.Member{}, false
 	}
 
@@ -209,18 +251,25 @@ func countVoters(members []store.Member, progress []Progress) (voters, current i
 
 // applyMembership applies a committed change of the members, both to Raft and to the replicated state.
 func (r *Replica) applyMembership(e *pb.Entry) error {
-	change, member, err := decodeChange(e.Data)
+	c, err := decodeChange(e)
 	if err != nil {
 		return fmt.Errorf("apply a change of members: %w", err)
 	}
 
-	r.raft.ApplyConfChange(change)
+	r.raft.ApplyConfChange(c.encode())
 	state := &r.store.State
 	state.MembersIndex = e.GetIndex()
+	if c.member.Replica == store.CastingVote {
+		state.SetTicket(c.ticket)
+		r.members.lastWrite = e.GetIndex() // a replica that forgets a ticket is as dangerous as one that forgets a write
+		return nil
+	}
+
+	member := c.member
 	member.Acknowledged = r.acknowledgedBy(member.Replica) // survives a promotion or demotion
 
 	state.Members = slices.DeleteFunc(state.Members, func(m store.Member) bool { return m.Replica == member.Replica })
-	if change.GetType() == pb.ConfChangeRemoveNode {
+	if c.kind == pb.ConfChangeRemoveNode {
 		delete(r.members.heard, member.Replica)
 		delete(r.source.copiers, member.Replica)
 	} else {
@@ -230,12 +279,50 @@ func (r *Replica) applyMembership(e *pb.Entry) error {
 	return state.Validate()
 }
 
-func decodeChange(data []byte) (*pb.ConfChange, store.Member, error) {
-	change := &pb.ConfChange{}
-	if proto.Unmarshal(data, change) != nil || len(change.Context) != 8 || change.GetNodeId() == raft.None {
-		return nil, store.Member{}, errMalformed
+// change is a change of the members. A ticket is logged as one, because those happen one at a time, and because a replica
+// syncs their commit at once.
+type change struct {
+	kind   pb.ConfChangeType
+	member store.Member
+	ticket store.Ticket // if the member is the casting vote
+}
+
+// ticketChange returns the change that sets a ticket, or that removes the casting vote if the ticket does not exist.
+func ticketChange(ticket store.Ticket) change {
+	c := change{kind: pb.ConfChangeRemoveNode, member: store.Member{Replica: store.CastingVote}, ticket: ticket}
+	if ticket.Exists() {
+		c.kind = pb.ConfChangeAddNode
 	}
-	member := store.Member{Replica: change.GetNodeId(), Cell: binary.LittleEndian.Uint64(change.Context)}
-	member.Voter = change.GetType() == pb.ConfChangeAddNode
-	return change, member, nil
+	return c
+}
+
+// context returns a pointer to the value that Raft carries along with the change, little-endian.
+func (c *change) context() any {
+	if c.member.Replica == store.CastingVote {
+		return &c.ticket
+	}
+	return &c.member.Cell
+}
+
+func (c *change) encode() *pb.ConfChange {
+	context, _ := binary.Append(nil, binary.LittleEndian, c.context()) // values of a fixed size always encode
+	return &pb.ConfChange{Type: c.kind.Enum(), NodeId: new(c.member.Replica), Context: context}
+}
+
+func decodeChange(e *pb.Entry) (change, error) {
+	raw := &pb.ConfChange{}
+	if proto.Unmarshal(e.GetData(), raw) != nil || raw.GetNodeId() == raft.None {
+		return change{}, errMalformed
+	}
+
+	c := change{kind: raw.GetType(), member: store.Member{Replica: raw.GetNodeId(), Voter: raw.GetType() == pb.ConfChangeAddNode}}
+	if n, err := binary.Decode(raw.Context, binary.LittleEndian, c.context()); err != nil || n != len(raw.Context) {
+		return change{}, errMalformed
+	}
+
+	if c.member.Replica == store.CastingVote {
+		c.ticket.Index = e.GetIndex()
+		return ticketChange(c.ticket), nil
+	}
+	return c, nil
 }

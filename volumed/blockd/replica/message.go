@@ -9,15 +9,19 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"colloid.net/volumed/blockd/store"
 )
 
-// Message travels between two replicas of a volume. At most one of its pointers is set.
+// Message travels between two replicas of a volume. At most one of the pointers after Lineage is set.
 type Message struct {
 	From, To uint64 // not encoded, because a connection joins two fixed replicas
 	// Acknowledged is the sender's store.Member.Acknowledged for the receiver, or 0.
 	Acknowledged uint64
 	// isUrgent keeps the message from being deferred. It is not encoded.
 	isUrgent bool
+	// Lineage is nil unless the sender's volume has a casting vote.
+	Lineage *Lineage
 
 	Raft     *pb.Message
 	Request  *CopyRequest
@@ -64,6 +68,9 @@ func (m *Message) IsHeartbeat() bool {
 // An encoded message starts with its format in one byte, and Acknowledged in 64 bits, little-endian.
 const messageHeaderSize = 9
 
+// withLineage is set in the format if a Lineage precedes the body: its Position, the length of Won in one byte, and Won.
+const withLineage = 0x80
+
 const (
 	formatRaft = iota + 1
 	formatCopy
@@ -87,9 +94,38 @@ type copyMessage struct {
 	RepairReply   *RepairReply
 }
 
+func (m *Message) appendHeader(p []byte, format byte) []byte {
+	l := m.Lineage
+	if l == nil {
+		return binary.LittleEndian.AppendUint64(append(p, format), m.Acknowledged)
+	}
+
+	// Values of a fixed size always encode.
+	p = binary.LittleEndian.AppendUint64(append(p, format|withLineage), m.Acknowledged)
+	p, _ = binary.Append(p, binary.LittleEndian, &l.Position)
+	p, _ = binary.Append(append(p, byte(len(l.Won))), binary.LittleEndian, l.Won)
+	return p
+}
+
+func decodeLineage(p []byte) (l *Lineage, rest []byte, err error) {
+	l = &Lineage{}
+	n, err := binary.Decode(p, binary.LittleEndian, &l.Position)
+	if err != nil || n == len(p) {
+		return nil, nil, errors.New("malformed message: the lineage is too short")
+	}
+
+	l.Won = make([]store.Ticket, p[n])
+	rest = p[n+1:]
+	n, err = binary.Decode(rest, binary.LittleEndian, l.Won)
+	if err != nil {
+		return nil, nil, errors.New("malformed message: a ticket is missing")
+	}
+	return l, rest[n:], nil
+}
+
 // Append appends the encoding of m to p.
 func (m *Message) Append(p []byte) ([]byte, error) {
-	header := func(format byte) []byte { return binary.LittleEndian.AppendUint64(append(p, format), m.Acknowledged) }
+	header := func(format byte) []byte { return m.appendHeader(p, format) }
 	if m.Raft != nil {
 		return proto.MarshalOptions{}.MarshalAppend(header(formatRaft), m.Raft)
 	}
@@ -124,7 +160,16 @@ func DecodeMessage(p []byte) (*Message, error) {
 	}
 
 	m := &Message{Acknowledged: binary.LittleEndian.Uint64(p[1:])}
-	switch format, body := p[0], p[messageHeaderSize:]; format {
+	format, body := p[0], p[messageHeaderSize:]
+	if format&withLineage != 0 {
+		var err error
+		m.Lineage, body, err = decodeLineage(body)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	switch format &^ withLineage {
 	case formatRaft:
 		m.Raft = &pb.Message{}
 		return m, proto.Unmarshal(body, m.Raft)

@@ -67,7 +67,7 @@ func (o *outbox) transmit(m *pb.Message) {
 	// replace this leader.
 	message.isUrgent = o.members.hasRecentChange()
 
-	if !o.config.Send(message) {
+	if !o.post(message) {
 		o.raft.ReportUnreachable(m.GetTo())
 		return
 	}

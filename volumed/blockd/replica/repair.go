@@ -249,7 +249,7 @@ func (p *repairer) ask(attempt *repair) {
 	attempt.sent = p.now()
 	for _, m := range p.store.State.Members {
 		if m.Replica != p.id && attempt.replies[m.Replica] == nil {
-			p.config.Send(&Message{From: p.id, To: m.Replica, RepairRequest: new(attempt.RepairRequest)})
+			p.post(&Message{From: p.id, To: m.Replica, RepairRequest: new(attempt.RepairRequest)})
 		}
 	}
 }
@@ -383,7 +383,7 @@ func (p *repairer) answer() {
 			p.answering--
 			if p.isExact() { // otherwise a copy has begun, and the member asks again
 				reply := &RepairReply{Extent: p.inspect(reading), Index: p.store.State.Index}
-				p.config.Send(&Message{From: p.id, To: m.From, RepairReply: reply})
+				p.post(&Message{From: p.id, To: m.From, RepairReply: reply})
 			}
 		})
 	}

@@ -16,7 +16,6 @@ import (
 	"io"
 	"log"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -52,6 +51,8 @@ type Config struct {
 	Send func(*Message) bool
 	// Background calls run concurrently with the replica, and then calls done as it would call a method.
 	Background func(run func() error, done func(error))
+	// Witnesses may be nil. Of two voters, only the leader can then go on without the other.
+	Witnesses Witnesses
 }
 
 // Replica is one member of a volume's Raft group.
@@ -89,6 +90,9 @@ type Replica struct {
 	lease      time.Duration
 
 	members  membership
+	casting  castingVote
+	renewal  renewal
+	lineage  lineage
 	outbox   outbox
 	source   copySource
 	copy     *imageCopy
@@ -126,6 +130,9 @@ func Open(config Config) (r *Replica, err error) {
 	r.source = copySource{Replica: r, copiers: map[uint64]copier{}}
 	r.repairs = repairer{Replica: r, damaged: map[int64]*damage{}}
 	r.Rest = Rest{replica: r}
+	r.casting = castingVote{Replica: r}
+	r.renewal = renewal{Replica: r}
+	r.lineage = lineage{Replica: r}
 	r.pacer = pacer{Replica: r}
 	r.disk = diskWatch{Replica: r}
 	_, r.replayed = s.Bounds()
@@ -227,6 +234,10 @@ func (r *Replica) process() error {
 		}
 	}
 
+	if err := r.casting.advance(); err != nil {
+		return err
+	}
+
 	r.startSync()
 	r.repairs.advance()
 	r.advanceVerifier()
@@ -258,6 +269,8 @@ func (r *Replica) dispatch(m *pb.Message) error {
 		// process has appended it.
 	case raft.None:
 		// It answers the heartbeat that learnMembers has made up.
+	case store.CastingVote:
+		r.casting.answer(m)
 	case raft.LocalApplyThread:
 		r.cancelCopy() // the entries may put older data into extents that are already copied
 		r.store.Copied = store.CopyProgress{}
@@ -320,6 +333,7 @@ func (r *Replica) respond(responses []*pb.Message) {
 	for _, m := range responses {
 		if m.GetTo() == r.id {
 			_ = r.raft.Step(m) // fails only if this replica has been removed
+			r.casting.repeat(m)
 		} else {
 			r.outbox.send(m)
 		}
@@ -336,6 +350,7 @@ func (r *Replica) startSync() {
 
 	responses := r.takeResponses()
 	head := r.store.Head()
+	tickets := r.casting.records()
 	r.syncing = true
 	r.syncBegan = r.now()
 	r.unsynced = false
@@ -349,6 +364,7 @@ func (r *Replica) startSync() {
 			r.syncing = false
 			r.disk.record(r.syncBegan, r.now())
 			r.store.Synced(head)
+			r.casting.synced(tickets)
 			r.respond(responses)
 			if !r.unsynced { // responses that were queued during the sync depend on no later record
 				r.respond(r.takeResponses())
@@ -460,20 +476,27 @@ func (r *Replica) stalled() bool {
 	return r.checkpointing && now-r.checkpointBegan > checkpointTimeout
 }
 
+// isSilent reports whether the replica takes no part in Raft.
+func (r *Replica) isSilent() bool { return r.stalled() || r.hasDiverged() }
+
 // Receive handles a message whose sender the driver has authenticated.
 func (r *Replica) Receive(m *Message) {
 	defer r.beginEvent().end()
 
 	// A message with another ID is meant for an earlier replica on this cell.
-	if m.To != r.id || r.stalled() {
+	if m.To != r.id || m.From == store.CastingVote || r.isSilent() {
 		return
 	}
 
 	r.run(func() error {
+		if r.lineage.contradicts(m) {
+			return r.lineage.diverge(m.From)
+		}
 		if err := r.checkAcknowledged(m.Acknowledged); err != nil {
 			return err
 		}
 
+		r.lineage.note(m)
 		switch {
 		case m.Request != nil:
 			r.source.serveCopy(m.From, m.Request)
@@ -550,6 +573,7 @@ func (r *Replica) follow(m *pb.Message) error {
 // acceptLeader is called whenever the current leader is heard.
 func (r *Replica) acceptLeader(leader uint64) {
 	r.promise(leader)
+	r.casting.failing = 0
 	if r.device != nil {
 		r.device.deposed = true // that leader may change the volume
 	}
@@ -577,7 +601,7 @@ func (r *Replica) hearsLeader() bool {
 // that earlier leaders committed.
 func (r *Replica) leading() bool {
 	status := r.raft.BasicStatus()
-	return status.RaftState == raft.StateLeader && r.store.State.Term == status.GetTerm()
+	return status.RaftState == raft.StateLeader && r.store.State.Term == status.GetTerm() && !r.hasDiverged()
 }
 
 // Tick does the periodic work.
@@ -602,37 +626,14 @@ func (r *Replica) Tick() {
 			return err
 		}
 
-		if !r.isLeader() {
-			if !r.hearsLeader() {
-				r.remindMembers()
-			}
-			// A mounted owner does not depend on anyone else to resume after a restart or an outage.
-			if r.device != nil && !r.device.deposed {
-				r.campaign()
-			}
+		switch {
+		case r.hasDiverged():
+			r.remindMembers() // so that the peer stops too
 			return nil
+		case r.isLeader():
+			return r.tickLeader()
 		}
-
-		r.promise(r.id) // like its followers, the leader votes for no rival while its lease may last
-		r.raft.Tick()
-
-		// A follower drives its own copy. Failing the snapshot makes Raft probe it again, which finds the end of the
-		// copy, or restarts one that was interrupted.
-		r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
-			if progress.State == tracker.StateSnapshot {
-				r.raft.ReportSnapshot(id, raft.SnapshotFailure)
-			}
-		})
-		if r.leading() {
-			// This sends a heartbeat, and process renews the lease when a majority has answered it.
-			r.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, uint64(r.now())))
-			r.recordCommit()
-			r.pacer.measure()
-			r.reconfigure()
-			r.recordAcknowledged()
-		}
-
-		return nil
+		return r.tickFollower()
 	})
 	if r.device != nil {
 		// Writes that nobody flushes still reach the replicas. The next tick repeats a failed attempt.
@@ -640,19 +641,67 @@ func (r *Replica) Tick() {
 	}
 }
 
+func (r *Replica) tickFollower() error {
+	if r.hearsLeader() {
+		r.renewal.check()
+	} else {
+		r.remindMembers()
+	}
+
+	// A mounted owner does not depend on anyone else to resume after a restart or an outage.
+	if r.device != nil && !r.device.deposed {
+		return r.campaign()
+	}
+	return nil
+}
+
+func (r *Replica) tickLeader() error {
+	r.promise(r.id) // like its followers, the leader votes for no rival while its lease may last
+	if err := r.casting.lead(); err != nil {
+		return err
+	}
+	r.raft.Tick()
+
+	// A follower drives its own copy. Failing the snapshot makes Raft probe it again, which finds the end of the
+	// copy, or restarts one that was interrupted.
+	r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		if progress.State == tracker.StateSnapshot {
+			r.raft.ReportSnapshot(id, raft.SnapshotFailure)
+		}
+	})
+	if !r.leading() {
+		return nil
+	}
+
+	r.renewLease()
+	r.recordCommit()
+	r.pacer.measure()
+	r.renewal.watchPeer()
+	r.renewal.retire()
+	r.reconfigure()
+	r.recordAcknowledged()
+	return nil
+}
+
+// renewLease sends a heartbeat. process extends the lease when a majority has answered it.
+func (r *Replica) renewLease() {
+	r.promise(r.id)
+	r.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, uint64(r.now())))
+}
+
 // Campaign tries to make this replica the leader, unless another leader was heard recently. A replica that lacks
 // committed entries cannot win. The caller repeats the call for as long as it wants this replica to lead.
 func (r *Replica) Campaign() {
 	r.run(func() error {
-		if !r.stalled() {
-			r.campaign()
+		if r.isSilent() {
+			return nil
 		}
-		return nil
+		return r.campaign()
 	})
 }
 
 // campaign starts an election, unless this replica leads, is still waiting for votes, or is bound by a promise.
-func (r *Replica) campaign() {
+func (r *Replica) campaign() error {
 	status := r.raft.BasicStatus()
 	now := r.now()
 
@@ -664,13 +713,14 @@ func (r *Replica) campaign() {
 	voting := status.RaftState == raft.StateCandidate && (r.syncing || now-r.campaigned < timeout)
 
 	// A promise protects another leader's lease, and the only voter can have no other leader.
-	isFree := r.mayVoteFor(r.id) || slices.Equal(r.store.State.ConfState().Voters, []uint64{r.id})
+	isFree := r.mayVoteFor(r.id) || r.isLoneVoter()
 	if status.RaftState == raft.StateLeader || voting || !isFree {
-		return
+		return nil
 	}
 
 	r.campaigned = now
 	_ = r.raft.Campaign() // cannot fail
+	return r.casting.noteCampaign()
 }
 
 // Transfer hands the leadership to another voter. It does nothing while a device is attached.
@@ -759,6 +809,8 @@ type Status struct {
 	Lease time.Duration
 	// Progress describes the members, in the order of State.Members. Only a leader sets it.
 	Progress []Progress
+	Casting  Casting
+	Notes    store.Notes
 	Scrub    Scrub
 	// ChecksumErrors counts the sectors that the disk has returned wrong since the last scrub that found none.
 	ChecksumErrors int64
@@ -787,10 +839,12 @@ func (r *Replica) Status() Status {
 	s.SyncTime = r.disk.median()
 	s.SlowFor = r.disk.slowFor(r.now())
 	s.Stalled = r.stalled()
-	if r.err != nil || s.Stalled {
+	s.Notes = r.store.Notes()
+	if r.err != nil || r.isSilent() {
 		return s
 	}
 
+	s.Casting = r.casting.status()
 	s.Leading = r.leading()
 	s.HasLeader = r.isLeader() || r.hearsLeader()
 	if s.Leading {

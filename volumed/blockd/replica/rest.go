@@ -46,7 +46,7 @@ func (rest *Rest) IsPossible() bool {
 	defer rest.replica.beginEvent().end()
 
 	r := rest.replica
-	if r.err != nil || r.hasLocalWork() {
+	if r.err != nil || r.hasDiverged() || r.hasLocalWork() {
 		return false
 	}
 	if r.leading() {
@@ -55,7 +55,7 @@ func (rest *Rest) IsPossible() bool {
 
 	heard := r.promiseEnd - promiseTime
 	isFollowing := !r.isLeader() && r.hearsLeader()
-	return isFollowing && r.device == nil && r.now()-heard < restTimeout
+	return isFollowing && r.device == nil && r.renewal.isChecked() && r.now()-heard < restTimeout
 }
 
 // hasLocalWork reports whether the replica is busy with its files.
@@ -71,7 +71,7 @@ func (r *Replica) hasLocalWork() bool {
 
 func (r *Replica) leaderMayRest() bool {
 	now := r.now()
-	if r.lease-leaseTime <= now-restTimeout || !r.space.mayRest() {
+	if r.lease-leaseTime <= now-restTimeout || !r.space.mayRest() || !r.renewal.mayRest() {
 		return false
 	}
 	if d := r.device; d != nil && (len(d.staged()) > 0 || d.term != r.store.State.Term) {
@@ -89,7 +89,7 @@ func (r *Replica) leaderMayRest() bool {
 	}
 
 	isLevel := len(m.wanted) <= len(r.store.State.Members) && m.commits[0] == r.store.State.Index
-	r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+	r.visitProgress(func(id uint64, progress tracker.Progress) {
 		hasAnswered := id == r.id || now-m.heard[id] < restTimeout
 		isLevel = isLevel && hasAnswered && progress.Match == r.store.State.Index
 	})
@@ -137,7 +137,7 @@ func (rest *Rest) AcceptBeat(b Beat) bool {
 	defer rest.replica.beginEvent().end()
 
 	r := rest.replica
-	if r.err != nil || r.stalled() || b.Follower != r.id {
+	if r.err != nil || r.isSilent() || b.Follower != r.id {
 		return false
 	}
 

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 
@@ -31,7 +30,7 @@ func (r *Replica) recordAcknowledged() {
 	}
 
 	var operations []byte
-	r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+	r.visitProgress(func(id uint64, progress tracker.Progress) {
 		if index := min(progress.Match, r.members.lastWrite); index > r.acknowledgedBy(id) {
 			data := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, id), index)
 			operations = operation{kind: opAcknowledge, length: int64(len(data)), data: data}.appendTo(operations)
@@ -70,7 +69,7 @@ func (r *Replica) remindMembers() {
 		CurrentTerm: r.raft.BasicStatus().GetTerm()}
 	for _, m := range state.Members {
 		if m.Replica != r.id {
-			r.config.Send(&Message{From: r.id, To: m.Replica, Acknowledged: m.Acknowledged, Reminder: reminder})
+			r.post(&Message{From: r.id, To: m.Replica, Acknowledged: m.Acknowledged, Reminder: reminder})
 		}
 	}
 }

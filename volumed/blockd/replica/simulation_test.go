@@ -68,9 +68,13 @@ type world struct {
 	isIdle       bool // the workload is stopped
 	mayRest      bool // idle replicas exchange beats instead of ticking
 	fixedMembers bool
-	discards     int // one in so many requests discards a large range; 0 for none
+	mayDiverge   bool // a witness or a disk breaks its promise, so flushes can be lost
+	discards     int  // one in so many requests discards a large range; 0 for none
 	failure      error
 	counts       map[string]int
+
+	sizes     []int // the numbers of replicas that a change of members chooses from
+	witnesses simWitnesses
 
 	cells   []*cell
 	blocked [simCells][simCells]bool
@@ -193,6 +197,8 @@ func (c *cell) checkProcess() {
 		c.stop(false)
 	case c.replica.Err() != nil:
 		c.failf("cell %d stopped: %v", c.number, c.replica.Err())
+	case c.replica.hasDiverged() && !c.mayDiverge && !c.ignoreSync:
+		c.failf("cell %d has diverged:%s", c.number, c.describe())
 	}
 }
 
@@ -229,7 +235,8 @@ func (c *cell) start() {
 		}
 	}
 
-	r, err := Open(Config{Files: c.disk.Files(), Now: func() time.Duration { return c.now }, Send: c.send, Background: background})
+	r, err := Open(Config{Files: c.disk.Files(), Now: func() time.Duration { return c.now }, Send: c.send, Background: background,
+		Witnesses: witnessLink{c}})
 	if c.disk.blown {
 		c.stop(true)
 		return
@@ -540,7 +547,7 @@ func (c *cell) firstRead(m *mount) error {
 	}
 
 	term := c.replica.Status().Term
-	if n := len(c.mounts); n > 0 && term < c.mounts[n-1].term {
+	if n := len(c.mounts); n > 0 && !c.mayDiverge && term < c.mounts[n-1].term {
 		return ErrDeposed
 	}
 
@@ -548,7 +555,7 @@ func (c *cell) firstRead(m *mount) error {
 	m.term = term
 	m.initial = contents(found)
 	m.current = m.initial
-	if n := len(c.mounts); n > 0 {
+	if n := len(c.mounts); n > 0 && !c.mayDiverge {
 		c.checkSuccession(c.mounts[n-1], &m.initial)
 	}
 
@@ -599,7 +606,7 @@ func (w *world) settled() bool {
 		}
 	}
 
-	return len(status.State.Members) == len(w.wanted)
+	return len(status.State.Members) == len(w.wanted) && status.State.Ticket.Exists() == (len(w.wanted) == 2)
 }
 
 func (w *world) injectFault() {
@@ -634,13 +641,7 @@ func (w *world) injectFault() {
 	case 7:
 		w.loss = w.random.Float64() / 10
 	case 8:
-		if w.fixedMembers {
-			return
-		}
-		w.wanted = nil
-		for _, i := range w.random.Perm(simCells)[:[]int{1, 3, 3, 3, 4, 5}[w.random.IntN(6)]] {
-			w.wanted = append(w.wanted, w.cells[i])
-		}
+		w.changeMembers()
 	case 9:
 		w.replaceDisk(c)
 	case 10:
@@ -654,6 +655,17 @@ func (w *world) injectFault() {
 		w.interruptCopy(w.now + 10*time.Second)
 	default:
 		w.heal()
+	}
+}
+
+func (w *world) changeMembers() {
+	if w.fixedMembers {
+		return
+	}
+
+	w.wanted = nil
+	for _, i := range w.random.Perm(simCells)[:w.sizes[w.random.IntN(len(w.sizes))]] {
+		w.wanted = append(w.wanted, w.cells[i])
 	}
 }
 
@@ -727,6 +739,7 @@ func (w *world) heal() {
 
 func newWorld(seed uint64, ignoreSync bool, counts map[string]int) *world {
 	w := &world{random: rand.New(rand.NewPCG(seed, 0)), ignoreSync: ignoreSync, counts: counts, now: time.Second}
+	w.sizes = []int{1, 2, 3, 3, 3, 4, 5}
 	w.discards = []int{0, 300, 30}[seed%3]
 	for number := range simCells {
 		c := &cell{world: w, number: number, id: w.random.Uint64() >> 1}

@@ -311,7 +311,22 @@ func (s *Space) ranking(value func(memberSpace) int64) (voters []memberSpace, ma
 	}
 
 	slices.SortStableFunc(voters, func(a, b memberSpace) int { return cmp.Compare(value(b), value(a)) })
+
+	// A leader of two claims the casting vote rather than refuse a write that only its peer has no space for.
+	if r := s.replica; count == 2 && !r.casting.isOutOfReach(r.store.State.Ticket) {
+		return voters, 1
+	}
 	return voters, count/2 + 1
+}
+
+// isShort reports whether a member lacks the space for the writes that the leader has admitted. s may be nil.
+func (s *Space) isShort(member uint64) bool {
+	if s == nil {
+		return false
+	}
+
+	offer, known := s.offers[member]
+	return known && offer.Limit < s.promised()
 }
 
 // bottleneck returns the voter with the highest value that both the leader and a majority reach.

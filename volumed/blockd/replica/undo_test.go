@@ -308,6 +308,9 @@ func TestSnapshotsSurviveWhatFlushesSurvive(t *testing.T) {
 		u := newUndoWorld(seed, counts)
 		damage := [][]func(){{u.rescue}, nil, {u.loseSectors}}[seed%3]
 		u.noScrubs = damage != nil
+		if seed%4 == 0 {
+			u.becomePair(seed / 4 % 2)
+		}
 		if err := u.run(damage...); err != nil {
 			t.Fatalf("-seed %d: %v", seed, err)
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"iter"
 	"sync"
 
 	"go.etcd.io/raft/v3"
@@ -21,6 +22,7 @@ const (
 	kindData                  // a pb.EntryNormal
 	kindMembership            // a pb.EntryConfChange
 	kindSnapshot              // a Snapshot in JSON, which replaces all earlier entries
+	kindNotes                 // Notes in JSON
 )
 
 // header starts each record. The log is only ever appended to: an entry replaces the entries at and after its index.
@@ -69,11 +71,12 @@ type ring struct {
 	term, vote, commit  uint64
 	baseIndex, baseTerm uint64 // the entry before the first one
 	entries             []place
+	notes               Notes
 }
 
 func newRing(file *tolerantFile, c *checkpoint) ring {
 	return ring{file: file, size: c.LogSize, seed: uint32(c.Replica), head: c.Position, tail: c.Position, synced: c.Position, session: c.Oldest,
-		term: c.Term, vote: c.Vote, commit: c.State.Index, baseIndex: c.State.Index, baseTerm: c.State.Term}
+		term: c.Term, vote: c.Vote, commit: c.State.Index, baseIndex: c.State.Index, baseTerm: c.State.Term, notes: c.Notes}
 }
 
 func (r *ring) lastIndex() uint64      { return r.baseIndex + uint64(len(r.entries)) }
@@ -162,18 +165,30 @@ func (r *ring) replay(restore func(Snapshot)) error {
 		}
 
 		r.commit = max(r.commit, h.Commit)
-		if h.Kind == kindSnapshot {
-			var snapshot Snapshot
-			if err := json.Unmarshal(data, &snapshot); err != nil {
-				return fmt.Errorf("%w: %w", ErrDamaged, err)
-			}
-			restore(snapshot)
+		if err := r.replayData(h.Kind, data, restore); err != nil {
+			return fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
-
 		if err := r.advance(&h, nil); err != nil {
 			return err
 		}
 	}
+}
+
+// replayData takes over the data of a record that is not an entry.
+func (r *ring) replayData(kind uint32, data []byte, restore func(Snapshot)) error {
+	switch kind {
+	case kindSnapshot:
+		var snapshot Snapshot
+		if err := json.Unmarshal(data, &snapshot); err != nil {
+			return err
+		}
+		restore(snapshot)
+	case kindNotes:
+		r.notes = Notes{}
+		return json.Unmarshal(data, &r.notes)
+	}
+
+	return nil
 }
 
 // checkEnd tells a torn end of the log from a damaged record in its middle. A power cut can only tear records that were
@@ -358,6 +373,11 @@ func (s *Store) Touch() error { return s.log.append(header{Kind: kindVote}, nil,
 
 // Applied records that an entry has been applied.
 func (s *Store) Applied(e *pb.Entry) {
+	isNewTerm := e.GetTerm() != s.State.Term
+	if isNewTerm && s.State.Ticket.Exists() && s.State.Election == 0 {
+		s.State.Election = e.GetIndex()
+	}
+
 	s.State.Index = e.GetIndex()
 	s.State.Term = e.GetTerm()
 	s.log.at(e.GetIndex()).cached = nil
@@ -391,6 +411,17 @@ func (s *Store) Entry(index uint64) (*pb.Entry, error) {
 		return p.cached, nil
 	}
 	return s.log.readEntry(p.position)
+}
+
+// UnappliedChanges yields the entries after State.Index that change the members. It requires an earlier LoadUnapplied.
+func (s *Store) UnappliedChanges() iter.Seq[*pb.Entry] {
+	return func(yield func(*pb.Entry) bool) {
+		for index := s.State.Index + 1; index <= s.log.lastIndex(); index++ {
+			if p := s.log.at(index); p.kind == kindMembership && !yield(p.cached) {
+				return
+			}
+		}
+	}
 }
 
 // InitialState implements raft.Storage.

@@ -75,7 +75,7 @@ func (s *Store) replayAcrossGaps(loss *Loss) error {
 			return nil
 		}
 
-		next := slices.IndexFunc(later, func(h header) bool { return h.Kind != kindVote })
+		next := slices.IndexFunc(later, func(h header) bool { return h.Kind != kindVote && h.Kind != kindNotes })
 		if next < 0 || !log.skipTo(&later[next], loss) {
 			loss.End = true
 			return nil

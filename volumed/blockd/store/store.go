@@ -87,7 +87,7 @@ type Member struct {
 type State struct {
 	Index, Term  uint64
 	Members      []Member
-	MembersIndex uint64 // the index of the last change to Members
+	MembersIndex uint64 // the index of the last change to Members or Ticket
 	Size         int64  // of the data, which starts at offset 0, in bytes
 	Formatted    bool   // the device holds a file system, and must never be formatted again
 	Writer       uint64 // the mount that wrote last
@@ -97,6 +97,23 @@ type State struct {
 	HistoryEnd int64 `json:",omitzero"`
 	// Rescued is the last generation that may have begun with something else than a prefix of the writes, or 0.
 	Rescued uint64 `json:",omitzero"`
+
+	// Ticket is the last change to the casting vote.
+	Ticket Ticket `json:",omitzero"`
+	// Election is the index of the first entry with a later term than that of an existing Ticket, or 0.
+	Election uint64 `json:",omitzero"`
+	// Superseded holds the last tickets before Ticket that named a witness, oldest first.
+	Superseded []Ticket `json:",omitempty"`
+}
+
+// CountVoters returns the number of replicas that vote, which excludes the casting vote.
+func (s *State) CountVoters() (n int) {
+	for _, m := range s.Members {
+		if m.Voter {
+			n++
+		}
+	}
+	return n
 }
 
 // HasHistory reports whether the data must be read and written through an undo log.
@@ -110,8 +127,11 @@ func (s *State) Validate() error {
 	if s.Size < 0 || s.End() > SizeMax || len(s.Members) > MembersMax {
 		return fmt.Errorf("a device of %d bytes with %d members is out of range", s.End(), len(s.Members))
 	}
+	if len(s.Superseded) > TicketsMax {
+		return fmt.Errorf("a list of %d tickets is too long", len(s.Superseded))
+	}
 
-	seen := map[uint64]bool{0: true}
+	seen := map[uint64]bool{0: true, CastingVote: true}
 	for _, m := range s.Members {
 		if seen[m.Replica] {
 			return fmt.Errorf("replica %x is not a valid member", m.Replica)
@@ -132,6 +152,9 @@ func (s *State) ConfState() *pb.ConfState {
 			conf.Learners = append(conf.Learners, m.Replica)
 		}
 	}
+	if s.Ticket.Exists() {
+		conf.Voters = append(conf.Voters, CastingVote)
+	}
 
 	return conf
 }
@@ -140,6 +163,7 @@ func (s *State) ConfState() *pb.ConfState {
 func (s *State) Clone() State {
 	clone := *s
 	clone.Members = slices.Clone(s.Members)
+	clone.Superseded = slices.Clone(s.Superseded)
 	return clone
 }
 
@@ -166,6 +190,7 @@ type checkpoint struct {
 	MixedUntil   uint64
 	Copied       CopyProgress
 	Health       Health
+	Notes        Notes  `json:",omitzero"`
 	Gaps         []byte // a bitmap of the regions that the extent table lacks
 	Extents      int64  // the number of words in that table, if it had all regions
 	ExtentsTotal uint64 // the sum of their indexes
@@ -377,6 +402,7 @@ func (s *Store) BeginCheckpoint() *Checkpoint {
 	c.MixedUntil = s.MixedUntil
 	c.Term = s.log.term
 	c.Vote = s.log.vote
+	c.Notes = s.log.notes
 	c.Position, c.Oldest = s.log.after(s.State.Index)
 	return &Checkpoint{files: s.files, content: c, pages: s.extents.takeDirty()}
 }
@@ -431,6 +457,7 @@ func (s *Store) Fork(self Member, generation uint64) error {
 	content.Position = s.log.head
 	content.Oldest = s.log.session
 	content.MixedUntil = 0
+	content.Notes = Notes{}
 
 	// A copy, or an entry that is now missing, may have marked extents beyond the end of the log. A later write must still
 	// raise their indexes, or a snapshot would take them for unchanged.
@@ -439,6 +466,7 @@ func (s *Store) Fork(self Member, generation uint64) error {
 	content.State.Members = []Member{self}
 	content.State.MembersIndex = content.State.Index
 	content.State.Writer = 0
+	content.State.SetTicket(Ticket{})
 	if err := c.Run(); err != nil {
 		return err
 	}

@@ -1,0 +1,66 @@
+package synchronous
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/internal/cmdline"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// This file describes the failures that only a volume with two replicas has.
+
+// inStepUntil returns the value of blockpb.Report.InStepUntil that follows an old report, which may be nil.
+func (t triage) inStepUntil(old *blockpb.Report) int64 {
+	switch vote := t.local.CastingVote; {
+	case vote == nil || vote.Protected:
+		return 0
+	case t.inStep.IsZero(): // meshd has restarted
+		return old.GetInStepUntil()
+	}
+	return t.inStep.Unix()
+}
+
+func inStepTime(report *blockpb.Report) time.Time {
+	if report.InStepUntil == 0 {
+		return time.Time{}
+	}
+	return time.Unix(report.InStepUntil, 0).UTC()
+}
+
+// hasDiverged reports whether a replica has stopped because its history differs from that of the other.
+func (t triage) hasDiverged() bool {
+	return slices.ContainsFunc(t.replicas(), func(cell wire.CellID) bool { return t.reports[cell].Status.Diverged })
+}
+
+// describeMinority explains why the voters that are up cannot have an owner.
+func (r reporter) describeMinority() (obstacle, hint string) {
+	q := r.quorum()
+	if r.triage.hasDiverged() {
+		return "both replicas have stopped, because each may have writes that the other lacks",
+			"This happens if a host's disk is restored to an earlier state. Choose the host whose data should continue, and run `" +
+				cmdline.Format("colloid volumes promote %s --owner HOST", r.name) + "`. Colloid keeps the other host's data."
+	}
+
+	if q.size() == 2 && q.count(r.isUp) == 1 {
+		return "only one of two replicas is reachable and working, and it cannot know whether the other has later writes",
+			r.triage.recoveryHint()
+	}
+	return fmt.Sprintf("only %d of %d replicas are reachable and working, which is not a majority", q.count(r.isUp), q.size()),
+		r.triage.recoveryHint()
+}
+
+// reportUnmergedWrites raises an alarm while a cell keeps a replica that had gone on alone, and has lost to a promotion.
+func (r reporter) reportUnmergedWrites(cell wire.CellID) {
+	if !r.reports[cell].Status.Unmerged {
+		return
+	}
+
+	r.raise(api.AlarmVolumeConflict.Critical(
+		fmt.Sprintf("%v went on alone while another host was promoted, so the volume lacks any writes from that time", cell),
+		fmt.Sprintf("That host keeps its old data in /var/lib/colloid/blockd/groups/%s.*%s. "+
+			"Read the data with `blockd export`. Deleting the directory clears this alarm.", r.name, blockpb.UnmergedSuffix)).ForCell(cell))
+}
