@@ -121,11 +121,11 @@ func (c *volumeClient) successor() api.VolumeReplica {
 func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	switch {
 	case successor.Damaged:
-		return "this loses any writes that only the missing hosts have, and " + successor.Problem + "\nafterwards, run `" +
-			cmdline.Format("colloid volumes fsck %s", c.Name) + "` and check the application's data\n" + c.describeRescue()
+		// Without its whole log, a replica cannot repair a torn image, or finish a restore that was under way.
+		return c.describeRescue("the result can mix old and new data, and any file may be damaged") +
+			"\nthis also loses any writes that only the missing hosts have, and " + successor.Problem
 	case successor.Mixed:
-		return "its replica was catching up, so it mixes old and new data, and any file may be damaged\nafterwards, run `" +
-			cmdline.Format("colloid volumes fsck %s --repair", c.Name) + "` and check the application's data\n" + c.describeRescue()
+		return c.describeRescue("its replica was catching up, so it mixes old and new data, and any file may be damaged")
 	case successor.Diverged:
 		return "the writes that only the other host has are set aside on that host"
 	case c.isSynchronous() && c.Factor == 2:
@@ -144,11 +144,19 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	return "this loses any writes " + c.AtRisk.String()
 }
 
-// describeRescue says what becomes of the snapshots of a replica that is damaged or was catching up. They are in the same device.
-func (c *volumeClient) describeRescue() string {
-	return "its snapshots may be damaged too, so they can only be exported; unless the data proves sound, choose a backup from " +
-		"before the failure in `" + cmdline.Format("colloid backups ls %s", c.Name) + "`, and run `" +
-		cmdline.Format("colloid volumes restore %s --from BACKUP", c.Name) + "`"
+// describeRescue adds the way back to sound data to the risk of a replica that is damaged or was catching up. Its snapshots are
+// no such way, because they are in the same device.
+func (c *volumeClient) describeRescue(risk string) string {
+	backup := "no backup of the volume is known"
+	if !c.LastBackup.IsZero() {
+		backup = "the newest backup has the data of " + c.LastBackup.UTC().Format(time.RFC3339)
+	}
+
+	return risk + "\n" + backup + "; to go back to a backup after the promotion, choose it in `" +
+		cmdline.Format("colloid backups ls %s", c.Name) + "`, and run `" +
+		cmdline.Format("colloid volumes restore %s --from BACKUP", c.Name) + "`\nto keep the rescued data instead, run `" +
+		cmdline.Format("colloid volumes fsck %s --repair", c.Name) + "` and check the application's data\n" +
+		"its snapshots may be damaged too, so they can only be exported"
 }
 
 // wayOut returns the advice for a volume that is unavailable.

@@ -1,0 +1,37 @@
+package volumes
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/ipc/api"
+)
+
+func TestARescueWarnsOfAMixtureAndNamesTheBackupFirst(t *testing.T) {
+	c := &volumeClient{VolumeStatus: api.VolumeStatus{Name: "db-0", LastBackup: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}}
+	for _, successor := range []api.VolumeReplica{{Damaged: true}, {Mixed: true}} {
+		text := c.describeLoss(successor)
+		first, _, _ := strings.Cut(text, "fsck")
+		if !strings.Contains(first, "old and new data") || !strings.Contains(first, "2026-01-02T03:04:05Z") {
+			t.Errorf("%+v: %s", successor, text)
+		}
+	}
+}
+
+func TestOnlyTheOperatorChoosesBetweenDivergedReplicas(t *testing.T) {
+	c := &volumeClient{status: &api.Status{}}
+	for i, cell := range []string{"older", "newer"} {
+		head := api.VolumeSnapshot{Number: uint64(i + 1)}
+		c.Replicas = append(c.Replicas, api.VolumeReplica{Cell: cell, Head: head, Diverged: true, Reachable: true, HasData: true})
+	}
+
+	for _, host := range []string{"", "unknown"} {
+		if c.limitSuccessors(host) == nil {
+			t.Errorf("--owner %q is accepted", host)
+		}
+	}
+	if err := c.limitSuccessors("older"); err != nil || c.successor().Cell != "older" {
+		t.Errorf("the successor is %s; %v", c.successor().Cell, err)
+	}
+}
