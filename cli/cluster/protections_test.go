@@ -60,7 +60,7 @@ func TestForgettingAVoterSaysWhatWillStop(t *testing.T) {
 	}}}
 
 	r := d.Run("", "cells", "forget", "two")
-	if r.Exit != 0 || !strings.Contains(r.Errors, "db-0") || !strings.Contains(r.Errors, "replication_factor") {
+	if r.Exit != 0 || !strings.Contains(r.Errors, "db-0") || !strings.Contains(r.Errors, "add a host") {
 		t.Errorf("exit %d: %s", r.Exit, r.Errors)
 	}
 }

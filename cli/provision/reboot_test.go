@@ -11,6 +11,7 @@ import (
 
 func TestARebootListsItsInterruptions(t *testing.T) {
 	onA := []api.InstanceInfo{{Cell: "a"}}
+	both := []api.VolumeReplica{{Cell: "a", Member: true, Voter: true}, {Cell: "b", Member: true, Voter: true}}
 	status := &api.Status{
 		Cells: []api.CellInfo{{ID: "a", State: api.MemberAlive}, {ID: "b", State: api.MemberAlive}},
 		Workloads: []api.WorkloadStatus{
@@ -22,7 +23,8 @@ func TestARebootListsItsInterruptions(t *testing.T) {
 		Volumes: []api.VolumeStatus{
 			{Name: "shared-0", Owner: "a", Workloads: []string{"stateful.pinned", "stateful.sidecar"}},
 			{Name: "free-0", Owner: "a", Workloads: []string{"stateful.free"}},
-			{Name: "pair-0", Owner: "b", Replicas: []api.VolumeReplica{{Cell: "a", Voter: true}, {Cell: "b", Voter: true}}},
+			{Name: "pair-0", Owner: "b", Failover: "quorum", Replicas: both},
+			{Name: "sync-pair-0", Owner: "b", Replication: api.ReplicationSync, Replicas: both},
 		},
 	}
 

@@ -31,7 +31,7 @@ func (h host) Self() controller.Self {
 		ID: c.config.Self, Cluster: c.lifecycle.ClusterID(), Address: c.transport.Address(),
 		Booting: c.lifecycle.Phase() == Booting, Leaving: c.lifecycle.Phase() == Leaving,
 		Authoritative: c.lifecycle.Boot().Authoritative, MayStart: c.mayStart(), Isolated: c.isolation.since != 0,
-		Revoked: c.membership.Revoked(c.config.Self),
+		Revoked: c.membership.Revoked(c.config.Self), BootsAlone: c.lifecycle.BootsAlone(),
 	}
 }
 

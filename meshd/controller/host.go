@@ -86,6 +86,7 @@ type Self struct {
 	Cluster       uint64
 	Address       netip.Addr // advertised to peers
 	Booting       bool       // has not announced itself yet and cannot publish
+	BootsAlone    bool       // is booting, and has waited so long for its peers that it serves from its saved state
 	Leaving       bool
 	Revoked       bool // expelled for good; must release everything without a handover
 	Authoritative bool // the store is complete, so a missing key was really deleted

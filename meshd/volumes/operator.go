@@ -51,8 +51,13 @@ func (c *Controller) execute(kind Kind, q api.VolumeRequest, reply func(controll
 	v := c.drivers[kind].Volume(q.Name)
 	demand, stoppedUser := c.demands[kind][q.Name], c.StoppedUser(kind, q.Name)
 
+	// The last host of a cluster may have just booted. Promoting its own replica needs no write to the store.
+	self := c.host.Self()
+	isOwnPromotion := kind == Synchronous && q.Owner == uint64(self.ID) && !q.Remove && q.Scrub == 0
+	isReady := !self.Booting || (self.BootsAlone && isOwnPromotion)
+
 	switch {
-	case c.host.Self().Booting:
+	case !isReady:
 		reply(controller.Syncing())
 	case v == nil:
 		reply(noSuchVolume)

@@ -273,6 +273,12 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	if !remote && cs.runner.known {
 		offer.Capacity = cs.runner.hello.Capacity // a booting cell has not published it yet
 	}
+	if !remote && cs.runner.known && self.Booting {
+		// The saved contact still describes the runnerd that shut the host down.
+		var present controller.Advertisement
+		cs.runner.advertise(&present)
+		offer.Flags = offer.Flags&^(runnerFlagsMask|schema.FlagShuttingDown|schema.FlagUnsupervised) | present.Flags
+	}
 
 	switch {
 	case !m.InService:

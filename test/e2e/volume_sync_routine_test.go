@@ -61,8 +61,13 @@ func TestSyncVolumeSitsOutHiccupsButNotAShutdown(t *testing.T) {
 	f.expectMarker(unsynced)
 }
 
-// shutDownHost stops a cell's daemons in the order, and with the signals, that systemd uses.
 func (f *fixture) shutDownHost(cell *cluster.Cell) {
+	f.stopDaemons(cell)
+	f.check(cell.PowerOff())
+}
+
+// stopDaemons stops a cell's workloads and volumes in the order, and with the signals, that systemd uses, and then further daemons.
+func (f *fixture) stopDaemons(cell *cluster.Cell, last ...string) {
 	_, err := cell.SignalProgram("colloid", unix.SIGSTOP) // the launcher would start them again
 	f.check(err)
 
@@ -80,7 +85,9 @@ func (f *fixture) shutDownHost(cell *cluster.Cell) {
 	stop("runnerd", unix.SIGUSR1)
 	stop("mountd", unix.SIGUSR1)
 	stop("blockd", unix.SIGTERM)
-	f.check(cell.PowerOff())
+	for _, name := range last {
+		stop(name, unix.SIGTERM)
+	}
 }
 
 func TestSyncVolumeSurvivesBadBitsAndIsExportedOffline(t *testing.T) {

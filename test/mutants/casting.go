@@ -173,7 +173,7 @@ var castingMutants = []mutant{
 	{
 		name:  "casting-unreadable-ticket-protects",
 		file:  "volumed/blockd/replica/renewal.go",
-		edits: []edit{{" && n.lineage.peerChecked == ticket.Index", ""}},
+		edits: []edit{{"peerChecked == ticket.Index", "peerChecked <= ticket.Index"}},
 		suite: suite{"volumed/blockd/replica", "TestASpareThatCannotRead"},
 	},
 	{

@@ -82,7 +82,7 @@ func TestAVolumeGrowsWithItsClusterAndThenFailsOver(t *testing.T) {
 func TestAVolumeShrinksWithItsCluster(t *testing.T) {
 	c := newSmallCluster(t, 3)
 	for copies := 2; copies >= 1; copies-- {
-		c.owner().Command(request(api.CodeLeave, ""), func(r cell.Response) {
+		c.owner().Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) {
 			if r.Status != api.OK {
 				t.Errorf("the owner cannot leave: %s", r.Text)
 			}

@@ -25,6 +25,8 @@ import (
 const (
 	// bootAloneAfter is how long a cell with a snapshot waits for a peer before it acts alone.
 	bootAloneAfter = 5 * time.Minute
+	// bootServeAfter is how long it waits before it serves its saved routes and volumes, which changes nothing for the others.
+	bootServeAfter = 20 * time.Second
 	// bootSilenceShown is how long a booting cell waits for a response before raising an alarm.
 	bootSilenceShown = 20 * time.Second
 	// bootRetryMin and bootRetryMax bound the backoff between attempts to reach a peer. The first rounds are fast
@@ -90,6 +92,11 @@ func (l *Lifecycle) startBoot() {
 // and must not conclude from their silence that they are down.
 func (l *Lifecycle) mayActAlone() bool {
 	return l.boot.hadSnapshot && !l.boot.joined && !l.pendingJoin.neverSynced(l.members) && l.host.Admitted()
+}
+
+// BootsAlone returns controller.Self.BootsAlone.
+func (l *Lifecycle) BootsAlone() bool {
+	return l.phase == Booting && l.host.Now().Sub(l.boot.since) >= bootServeAfter && l.mayActAlone()
 }
 
 // SavedPeer reports whether the latest boot began with a contact of the cell.

@@ -94,19 +94,31 @@ func (c *Controller) Registration() controller.Registration {
 	return controller.Registration{
 		Controller: c, StatusPage: c.statusPage, Validate: c.validate, Families: []schema.FamilyID{schema.FamilyEdge},
 		Commands: map[api.Code]controller.Command{
-			api.CodeEdgeSync: c.command(c.sync), api.CodeEdgeFetch: c.command(c.fetch),
+			api.CodeEdgeSync: c.query(c.sync), api.CodeEdgeFetch: c.query(c.fetch),
 			api.CodeEdgeShare: c.command(c.share), api.CodeRenew: c.command(c.renew),
 			api.CodeRetryCertificates: c.command(c.retry),
 		},
 	}
 }
 
-// command refuses requests until the store has caught up, so that edged keeps its routes while meshd restarts.
+func isCaughtUp(self controller.Self) bool {
+	return !self.Booting && (self.Authoritative || self.MayStart)
+}
+
+// command refuses requests until the store has caught up, because a booting cell can publish nothing.
 func (c *Controller) command(serve func([]byte) (any, error)) controller.Command {
+	return c.serveIf(isCaughtUp, serve)
+}
+
+// query refuses requests until the store has caught up, so that edged keeps its routes while meshd restarts. If no peer answers,
+// the saved routes are better than none.
+func (c *Controller) query(serve func([]byte) (any, error)) controller.Command {
+	return c.serveIf(func(self controller.Self) bool { return isCaughtUp(self) || self.BootsAlone }, serve)
+}
+
+func (c *Controller) serveIf(isReady func(controller.Self) bool, serve func([]byte) (any, error)) controller.Command {
 	return func(payload []byte, reply func(controller.Response)) {
-		self := c.host.Self()
-		caughtUp := self.Authoritative || self.MayStart
-		if self.Booting || !caughtUp {
+		if !isReady(c.host.Self()) {
 			c.silentAt = c.host.Now().Add(reportTimeout) // edged is not silent just because it is refused
 			reply(controller.Syncing())
 		} else if result, err := serve(payload); err != nil {
@@ -252,10 +264,16 @@ func (c *Controller) sync(payload []byte) (any, error) {
 	c.report, c.silentAt = report, now.Add(reportTimeout)
 	c.due = min(c.due, max(now, c.nextPublish))
 	config := api.EdgeConfig{
-		Cluster: self.Cluster, Cell: self.ID.String(), Majority: c.hasMajority(), Half: controller.ReachOf(c.host).IsHalf(),
+		Cluster: self.Cluster, Cell: self.ID.String(),
 		Renew: c.latest(renewSubject), RenewCA: c.latest(renewCASubject),
 		RangeIPv4: c.network.Range().IPv4, RangeIPv6: c.network.Range().IPv6,
 		HostNetworks: c.network.HostNetworks(), Tunnels: c.localContainers(report.Tunnels),
+	}
+
+	// A booting cell suspects nobody, so its saved members would all count as reached.
+	if !self.Booting {
+		config.Majority = c.hasMajority()
+		config.Half = controller.ReachOf(c.host).IsHalf()
 	}
 
 	config.Routes = c.routesForEdge()

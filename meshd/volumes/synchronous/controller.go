@@ -287,13 +287,20 @@ func (c *Driver) member(id wire.CellID) controller.Member {
 	return m
 }
 
-// alive reports whether a cell is a member and has not been declared dead.
+// alive reports whether a cell is a member and has not been declared dead. A booting cell must also have heard it.
 func (c *Driver) alive(id wire.CellID) bool {
 	m := c.member(id)
 	// A cell that is out of service, such as a degraded one, counts only while it answers probes.
 	isFailing := !m.InService && m.Suspected
-	isUp := m.State != 0 && m.State < schema.Dead && !isFailing
+	isOnlySaved := m.Heard == 0 && c.host.Self().Booting
+	isUp := m.State != 0 && m.State < schema.Dead && !isFailing && !isOnlySaved
 	return id == c.self || (isUp && c.host.Authority().Admitted(id))
+}
+
+// awaitsPeers reports whether this cell does not know yet which others are up.
+func (c *Driver) awaitsPeers() bool {
+	self := c.host.Self()
+	return self.Booting && !self.BootsAlone
 }
 
 // departed reports whether a cell has left, or was forgotten or revoked.

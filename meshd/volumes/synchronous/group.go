@@ -285,12 +285,17 @@ func (g *group) hasCurrent() bool {
 // step makes the group's decisions, and passes the result to blockd, the other cells and the orchestrator.
 func (g *group) step() {
 	// With an incomplete store, a command could cut a working replica off from its peers.
-	if self := g.host.Self(); !self.Booting && self.Authoritative {
+	switch self := g.host.Self(); {
+	case !self.Booting && self.Authoritative:
 		g.updateLeader()
 		g.checkScrub()
 		g.publishReport()
-		g.command()
+		g.command(g.desired)
 		g.saveRole()
+	case self.BootsAlone:
+		g.publishReport() // only this cell sees it
+		g.published = 0
+		g.command(g.desiredAlone)
 	}
 
 	a := volumes.AnswerOf(g)
@@ -337,12 +342,12 @@ func (g *group) saveRole() {
 }
 
 // command sends blockd the desired state, if that has changed.
-func (g *group) command() {
+func (g *group) command(desired func() *blockpb.Desired) {
 	if g.blockd == nil {
 		return
 	}
 
-	d := g.desired()
+	d := desired()
 	if d == nil || isEqual(d, g.sent) {
 		return
 	}
@@ -399,6 +404,28 @@ func (g *group) desired() *blockpb.Desired {
 		d.NoWriteBack = g.demand != nil && !g.demand.WritesBack
 	}
 
+	return d
+}
+
+// desiredAlone is like desired, for a cell that has only its saved state. That is enough to serve a volume which needs no other
+// host, and to promote a replica. The cell creates nothing, deletes nothing, and leaves the members as they are.
+func (g *group) desiredAlone() *blockpb.Desired {
+	if g.local == nil {
+		return nil
+	}
+
+	d := g.desired()
+	isOwn := func(m *blockpb.Member) bool { return m.Replica == g.local.Replica }
+	switch {
+	case d.Action == blockpb.Action_ACTION_RECOVER:
+		return d
+	case d.Action != blockpb.Action_ACTION_KEEP || !g.local.Formatted || !g.quorum().isMajority(isOwn):
+		return nil
+	}
+
+	d.Members = nil
+	d.Transfer = 0
+	d.Keep = 0 // no snapshot expires
 	return d
 }
 
@@ -696,7 +723,7 @@ func (g *group) publishReport() {
 		return
 	}
 
-	if old != nil && g.since(g.published) < metricsInterval && differsOnlyInMetrics(report, old) {
+	if old != nil && g.published != 0 && g.since(g.published) < metricsInterval && differsOnlyInMetrics(report, old) {
 		return
 	}
 

@@ -89,7 +89,7 @@ func (r reporter) raise(alarm api.Alarm) {
 
 // available reports whether a cell's report can be taken as current, and describes a replica that works.
 func (g *group) available(cell wire.CellID) bool {
-	return works(g.reports[cell]) && g.alive(cell) && !g.host.Self().Booting
+	return works(g.reports[cell]) && g.alive(cell) && !g.awaitsPeers()
 }
 
 // isUp reports whether a member's cell is available and still has that very replica.
@@ -324,8 +324,7 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	voters := r.quorum().size()
 	owner, _ := r.owner()
 	switch {
-	case r.host.Self().Booting:
-		// This cell does not know yet which others are up.
+	case r.awaitsPeers():
 	case !r.Exists():
 		return r.creationObstacle()
 	case !r.hasMajority() && owner != 0 && !r.hasData(r.current().volume):

@@ -133,10 +133,10 @@ func (c *cell) expectFlushWithin(limit time.Duration) {
 }
 
 func (c *cell) expectToWait() {
-	stamp := c.stamp
+	term := c.status().State.Term
 	c.runFor(20 * time.Second)
 	status := c.status()
-	c.expect(!c.hasFlushedSince(stamp) && !status.Leading && status.Casting.Denied, "the survivor to wait, and to say why")
+	c.expect(status.State.Term == term && !status.Leading && status.Casting.Denied, "the survivor to wait, and to say why")
 }
 
 // leaveSpareBehind switches the spare off, and lets the owner write alone.
@@ -596,6 +596,7 @@ var divergences = map[string]func(*pair){
 		p.awaitProtection()
 		owner, spare, image := p.owner, p.spare, p.owner.disk.clone()
 
+		p.runFor(3 * time.Second)
 		owner.stop(true)
 		p.awaitProtection()
 		p.runFor(3 * time.Second)
