@@ -53,11 +53,11 @@ func (c *Controller) execute(kind Kind, q api.VolumeRequest, reply func(controll
 
 	// The last host of a cluster may have just booted. Promoting its own replica needs no write to the store.
 	self := c.host.Self()
-	isOwnPromotion := kind == Synchronous && q.Owner == uint64(self.ID) && !q.Remove && q.Scrub == 0
-	isReady := !self.Booting || (self.BootsAlone && isOwnPromotion)
+	isOwnPromotion := q.Owner == uint64(self.ID) && !q.Remove && q.Scrub == 0
+	mayActAlone := self.BootsAlone && kind == Synchronous && isOwnPromotion
 
 	switch {
-	case !isReady:
+	case self.Booting && !mayActAlone:
 		reply(controller.Syncing())
 	case v == nil:
 		reply(noSuchVolume)

@@ -293,7 +293,8 @@ func (c *Driver) alive(id wire.CellID) bool {
 	// A cell that is out of service, such as a degraded one, counts only while it answers probes.
 	isFailing := !m.InService && m.Suspected
 	isOnlySaved := m.Heard == 0 && c.host.Self().Booting
-	isUp := m.State != 0 && m.State < schema.Dead && !isFailing && !isOnlySaved
+	isMember := m.State != 0 && m.State < schema.Dead
+	isUp := isMember && !isFailing && !isOnlySaved
 	return id == c.self || (isUp && c.host.Authority().Admitted(id))
 }
 

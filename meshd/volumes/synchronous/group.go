@@ -466,7 +466,8 @@ func (g *group) shouldMount() bool {
 // be acknowledged by one cell alone.
 func (g *group) hasEnoughVoters() bool {
 	wanted := g.firstVoters()
-	return wanted <= 1 || (quorumOf(g.local).size() >= wanted && (isProtected(g.local) || g.local.Attached))
+	wasProtected := isProtected(g.local) || g.local.Attached // a hiccup must not interrupt the formatting
+	return wanted <= 1 || (quorumOf(g.local).size() >= wanted && wasProtected)
 }
 
 // firstVoters returns the number of voters for which a new volume waits.
@@ -485,7 +486,9 @@ func (g *group) isObsolete() bool {
 	if volume != 0 && g.removed[volume] {
 		return true
 	}
-	if volume == 0 || current.volume == 0 || g.local.Damaged || g.local.Diverged { // its contents are unknown
+
+	hasUnknownContents := volume == 0 || g.local.Damaged || g.local.Diverged
+	if hasUnknownContents || current.volume == 0 {
 		return false
 	}
 
@@ -723,7 +726,8 @@ func (g *group) publishReport() {
 		return
 	}
 
-	if old != nil && g.published != 0 && g.since(g.published) < metricsInterval && differsOnlyInMetrics(report, old) {
+	isRecent := g.published != 0 && g.since(g.published) < metricsInterval
+	if old != nil && isRecent && differsOnlyInMetrics(report, old) {
 		return
 	}
 

@@ -25,7 +25,8 @@ func (t triage) canRebuild() bool {
 
 	return commitQuorum(leader).isMajority(func(m *blockpb.Member) bool {
 		cell := wire.CellID(m.Cell)
-		return m.Responding && t.isUp(m) && t.reports[cell].Status.HasLeader && !t.member(cell).Suspected
+		answers := m.Responding && t.isUp(m) && !t.member(cell).Suspected
+		return answers && t.reports[cell].Status.HasLeader
 	})
 }
 

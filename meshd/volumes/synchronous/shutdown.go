@@ -40,7 +40,8 @@ func (t triage) isNeeded() bool {
 	}
 
 	// The other of two replicas can take over only through a handover.
-	if t.local.Leading && t.lead != nil && t.lead.successor() == 0 && !t.quorum().survives(t.self) {
+	staysLeader := t.local.Leading && t.lead != nil && t.lead.successor() == 0
+	if staysLeader && !t.quorum().survives(t.self) {
 		return false
 	}
 

@@ -248,7 +248,8 @@ func (c *castingVote) claim() error {
 	}
 
 	isRepeated := ticket == c.denied && !c.claims.isDue(c.now())
-	if ticket.Witness == 0 || c.config.Witnesses == nil || c.claims.isRunning || isRepeated {
+	hasWitness := ticket.Witness != 0 && c.config.Witnesses != nil
+	if !hasWitness || c.claims.isRunning || isRepeated {
 		return nil
 	}
 

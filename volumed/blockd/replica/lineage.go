@@ -84,7 +84,8 @@ func (l *lineage) contradicts(m *Message) bool {
 
 	own := l.position()
 	commitsDiffer := own.rulesOut(&peer.Position) || peer.rulesOut(&own)
-	return peer.HasDiverged || sharesTicket || isRestoredWinner || commitsDiffer
+	hasWonWrongly := sharesTicket || isRestoredWinner
+	return peer.HasDiverged || hasWonWrongly || commitsDiffer
 }
 
 // diverge stops this replica until an operator recovers the volume. A sender without a vote is only ignored, and so is one whose

@@ -87,7 +87,8 @@ func (n *renewal) isDue() bool {
 // wantsIssue reports whether the witness should be asked for a ticket now.
 func (n *renewal) wantsIssue() bool {
 	isManual := n.store.State.Ticket.Witness == 0
-	return n.witness() != 0 && (n.isDue() || isManual) && n.issues.isDue(n.now())
+	mayAsk := n.witness() != 0 && n.issues.isDue(n.now())
+	return mayAsk && (n.isDue() || isManual)
 }
 
 // watchPeer is called on each tick of a leader, after castingVote.lead.
@@ -168,7 +169,8 @@ func (n *renewal) isProtected() bool {
 	ticket := n.store.State.Ticket
 	isShared := n.lineage.isSavedByBoth() && n.lineage.peerChecked == ticket.Index
 	hasLeader := n.leading() || (!n.isLeader() && n.hearsLeader())
-	return hasLeader && n.isFresh() && isShared && len(n.casting.needed()) == 1
+	isLatest := n.isFresh() && len(n.casting.needed()) == 1
+	return hasLeader && isLatest && isShared
 }
 
 // nextToRetire returns the oldest ticket that the witness should now refuse to everyone, if any. A replica that has not saved
