@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
@@ -159,6 +160,7 @@ func (ty *tenancy) affinity(view *workloadView) placement.Affinity {
 	both := append(slices.Clip(lead), view.asTenant())
 	return placement.Affinity{
 		Homes:      ty.homes(c.lead),
+		Owner:      ty.ownership.dataCell(c.lead, 0),
 		Lead:       ty.request(c.lead, 0, lead),
 		CrowdsLead: func(cell *placement.Cell) bool { return !ty.canHost(cell, 0, both) && ty.canHost(cell, 0, lead) },
 		LimitMiB:   view.spec.MemoryMiB,
@@ -318,6 +320,64 @@ func (ty *tenancy) cellToJoin(view *workloadView) wire.CellID {
 	return homes[0]
 }
 
+// moveWithLead returns the cell to which a member should go, because its lead is leaving their common cell, or 0.
+//
+// A drain moves every member by itself. This covers the moves that would leave the others behind: one for a sick or full
+// disk, and one that goes on after an uncordon. If the reason concerns only the lead, a member that serves is left alone.
+func (ty *tenancy) moveWithLead(view *workloadView, from wire.CellID) wire.CellID {
+	isLeaving := func(member *workloadView) bool { return ty.ownership.movingTo(member, 0) != 0 }
+	if !slices.ContainsFunc(ty.views.members(view), isLeaving) {
+		return 0 // the usual case, which saves finding the lead
+	}
+
+	lead, cell := ty.leadOf(view), &ty.cells.get(from).Cell
+	if lead == nil || ty.ownership.dataCell(lead, 0) != from || cell.Emptying() {
+		return 0
+	}
+
+	to, services := ty.ownership.movingTo(lead, 0), ty.services(view, 0)
+	if to == 0 || slices.ContainsFunc(services, func(t tenant) bool { return !ty.mayFollow(t, to) }) {
+		return 0
+	}
+
+	leaders := ty.tenants(lead, 0, true)
+	concernsOnlyLead := ty.views.hasCrashedOn(from, leaders...) || !ty.canHost(cell, 0, leaders)
+	serves := slices.ContainsFunc(services, func(t tenant) bool { return ty.serves(t.view, 0, from) })
+	if concernsOnlyLead && serves {
+		return 0
+	}
+	return to
+}
+
+// mayFollow reports whether a member can be stopped and started again, and can expect to work on a cell.
+func (ty *tenancy) mayFollow(t tenant, to wire.CellID) bool {
+	isMovable := t.view.isMovableService() && !t.view.frozen && t.spec.Restart != workload.RestartNever
+	return isMovable && !ty.cells.get(to).IsSmallerThan(t.spec.MemoryMiB) && !ty.hasFailedOn(to, t)
+}
+
+// hasFailedOn reports whether a service has recently kept failing on a cell.
+func (ty *tenancy) hasFailedOn(cell wire.CellID, t tenant) bool {
+	isThere := func(d denial) bool { return d.cell == cell }
+	return ty.views.hasCrashedOn(cell, t) || slices.ContainsFunc(ty.denials.failuresOf(t.view, t.digest), isThere)
+}
+
+// moveWithProject returns the destination of a move of volumes if another member has already stopped or left for it, or 0.
+// Such a move goes on after its reason has gone, because giving it up would split the project.
+func (ty *tenancy) moveWithProject(view *workloadView, slot uint16, owner wire.CellID) wire.CellID {
+	to := ty.ownership.movingTo(view, slot)
+	if to == 0 || ty.views.failsToFetch(view.group, slot, to) {
+		return 0
+	}
+
+	for _, member := range ty.colocationOf(ty.views.homeProject(view)).members {
+		goesThere := ty.residence(member) == to || ty.ownership.movingTo(member, 0) == to
+		if goesThere && member.group != view.group && !member.isJob() && !ty.serves(member, 0, owner) {
+			return to
+		}
+	}
+	return 0
+}
+
 // splitNotes explains why a service runs on another cell than the lead of its project.
 func (ty *tenancy) splitNotes(view *workloadView) []string {
 	lead := ty.colocationOf(ty.views.homeProject(view)).lead
@@ -336,12 +396,16 @@ func (ty *tenancy) splitNotes(view *workloadView) []string {
 	switch {
 	case obstacle.Exists():
 		note += fmt.Sprintf(", whose host cannot take it (%s)", obstacle.Describe(cell))
+	case ty.hasFailedOn(home, view.asTenant()):
+		note += ", on whose host it kept failing"
 	case cell.Closed:
 		note += ", whose host accepts no new workloads"
 	case cell.IsSmallerThan(view.spec.MemoryMiB):
 		note += ", whose host has less memory than its limit"
 	case !ty.mayRebalance(view):
 		note += ", and cannot be moved"
+	case ty.hasFailedOn(own, lead.asTenant()):
+		note += ", which kept failing on the host that they shared; `colloid cluster rebalance` brings them together"
 	default:
 		note += "; `colloid cluster rebalance` brings them together"
 	}

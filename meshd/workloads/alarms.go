@@ -50,7 +50,7 @@ func (sv *supervisor) noteExit(view *workloadView, l *localInstance, next *recon
 		l.crashes = summary.Crashes{}
 	case next.State == reconcile.Exited && l.actual.State != reconcile.Exited:
 		sv.logInstance(controller.LevelInfo, "an instance has exited", view, l, exitReason(next))
-	case next.Restarts > l.actual.Restarts && (isRoutineExit(l.spec, next) || sv.views.isExcused(view)):
+	case next.Restarts > l.actual.Restarts && (isRoutineExit(l.spec, next) || sv.views.excusesExit(view, next)):
 		sv.logInstance(controller.LevelInfo, "restarting an instance", view, l, exitReason(next))
 	case next.Restarts > l.actual.Restarts:
 		l.crashes.Add(sv.host.Now(), exitReason(next))

@@ -105,6 +105,7 @@ func (h *history) sweep(view *workloadView) {
 		}
 	}
 
+	h.expireCrashMarks(view)
 	if len(rollout.moves) > 0 && !h.isMoving(view) {
 		h.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), nil)
 	}

@@ -32,6 +32,8 @@ const (
 type streak struct {
 	failing, ready clock.Instant
 	restarts       uint32
+	oomKills       uint32 // when the instance was last stable
+	blamesHost     bool   // see blameHost
 }
 
 // failures watches for instances that keep failing, and for outages.
@@ -43,6 +45,7 @@ type failures struct {
 	supervisor *supervisor
 	jobs       *jobs
 	rollouts   *rollouts
+	ownership  *ownership
 }
 
 func (fs *failures) failedOn(view *workloadView, cell wire.CellID, digest uint64) bool {
@@ -88,6 +91,8 @@ func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
 	}
 
 	s.failing = 0
+	s.blamesHost = false
+	s.oomKills = l.actual.OOMKills
 	if fs.failedOn(view, fs.self, l.digest) && !fs.hasUnready(view, l.digest) {
 		fs.host.Publish(schema.DenyKey(fs.self, view.name), nil)
 	}
@@ -127,7 +132,7 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	}
 
 	// Another cell would lack the missing service just as much.
-	if fs.views.isExcused(view) {
+	if fs.views.excusesExit(view, &l.actual) {
 		l.streak.failing = 0
 		fs.wakeAt(view, fs.views.excuse(view))
 		return
@@ -149,6 +154,8 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	if !fs.elapsed(view, s.failing, limit) {
 		return
 	}
+
+	fs.blameHost(view, l)
 
 	// A new revision is judged as a rollout instead, and a refusal says more than a failure.
 	judged := fs.rollouts.isUpdate(view, record)

@@ -181,8 +181,13 @@ func (v *views) excuse(view *workloadView) (end clock.Instant) {
 	for _, other := range v.members(view) {
 		// Two new revisions that both crash would excuse each other, and hide a bad release for minutes.
 		isMutual := other.crashesOnProbation() && view.crashesOnProbation()
-		if other != view && other.shouldRun() && !isMutual {
-			end = max(end, other.service.Excuse(&view.service.Tracker))
+		if other == view || !other.shouldRun() || isMutual {
+			continue
+		}
+
+		// The gap of a dependant is an effect of the workload's exits, and not their cause.
+		if until := other.service.Excuse(&view.service.Tracker); until > end && !slices.Contains(v.dependencies(other), view) {
+			end = until
 		}
 	}
 	return end
@@ -201,6 +206,13 @@ func (v *workloadView) crashesOnProbation() bool {
 
 // isExcused reports whether an exit of a workload's instance would not count as a failure now.
 func (v *views) isExcused(view *workloadView) bool { return v.excuse(view) > v.host.Now() }
+
+// excusesExit is like isExcused, for the last exit of one instance. No other service explains why a host cannot launch it.
+func (v *views) excusesExit(view *workloadView, actual *reconcile.Actual) bool {
+	isDown := actual.State == reconcile.Backoff || actual.State == reconcile.Starting
+	failsToLaunch := isDown && actual.Restarts > 0 && actual.ExitCode == reconcile.ExitUnknown
+	return !failsToLaunch && v.isExcused(view)
+}
 
 // dependencies returns the workloads that a workload requires through depends_on, directly or indirectly.
 func (v *views) dependencies(view *workloadView) []*workloadView {

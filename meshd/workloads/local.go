@@ -298,8 +298,18 @@ func (sv *supervisor) followProbation(view *workloadView, record *schema.Endpoin
 		return
 	}
 
+	// A restart has taken the place of an identical instance. If a release finds it still on probation, it must count as
+	// that instance did. Otherwise it would make way at once, like any update that has been overtaken.
+	standsIn := record.Tentative && record.Replaces && !record.Failed
+	isOvertaken := standsIn && view.spec != nil && !sv.views.hasBeenGood(view, view.spec)
+	if isOvertaken && sv.views.hasBeenGood(view, l.spec) {
+		decide.Pass(record)
+		record.Proven = true
+		return
+	}
+
 	// An exit that another service's gap explains says nothing about the revision, so the probation starts over.
-	if restarted && sv.views.isExcused(view) {
+	if restarted && sv.views.excusesExit(view, &l.actual) {
 		l.probation = probation.Timer{}
 		l.attempt = rollout.Attempt{}
 		restarted = false

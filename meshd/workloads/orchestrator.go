@@ -105,7 +105,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	}
 	o.failures = failures{
 		localCell: local, views: &o.views, cells: &o.cells, denials: &o.denials, supervisor: &o.supervisor,
-		jobs: &o.jobs, rollouts: &o.rollouts,
+		jobs: &o.jobs, rollouts: &o.rollouts, ownership: &o.ownership,
 	}
 	o.prefetches = prefetches{
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets, denials: &o.denials,

@@ -98,7 +98,7 @@ func (l *layout) servicesOf(project string) (lead *workloadView, services []tena
 func (l *layout) accepts(c *placement.Cell, services []tenant) bool {
 	arrivals := slices.DeleteFunc(slices.Clone(services), func(t tenant) bool { return l.plannedCell(t.view) == c.ID })
 	for _, t := range arrivals {
-		isOpen := c.Trusted && !c.Closed && !c.Damped
+		isOpen := c.Trusted && !c.Closed && !c.Damped && !l.hasFailedOn(c.ID, t)
 		hasSpace := l.ownership.storage(t.view, 0, c.ID) == placement.StorageFits && !c.IsSmallerThan(t.spec.MemoryMiB)
 		if !isOpen || !hasSpace || !l.mayRebalance(t.view) {
 			return false

@@ -181,6 +181,7 @@ func (rc *reconciler) describe(view *workloadView) *decide.Workload {
 		w.Desired = rc.describeRevision(view, revision{view.spec, view.raw, view.digest})
 		w.Desired.Barred = w.Desired.Barred || rc.jobs.blocker(view) != nil
 		w.Replicas = int(view.spec.Replicas)
+		w.LastGood = rc.describeLastGood(view)
 	}
 
 	w.Hash, w.Policy = rc.tenancy.rankingHash(view), view.spec
@@ -249,6 +250,20 @@ func (rc *reconciler) describeRevision(view *workloadView, r revision) *decide.R
 	return described
 }
 
+// describeLastGood returns the value of decide.Workload.LastGood.
+func (rc *reconciler) describeLastGood(view *workloadView) *decide.Revision {
+	if !view.signed.Active() || view.isJob() || !rc.rollouts.onTrial(view) {
+		return nil
+	}
+
+	// Old code must never meet data that new code has written.
+	good := rc.views.rollout(view).revisions[schema.RolloutGood]
+	if good.spec.WritesData() || view.spec.WritesData() || !view.signed.Permits(view.key, good.raw) {
+		return nil
+	}
+	return rc.describeRevision(view, good)
+}
+
 // describeNeighbours adds the constraints that come from the workload's volumes and from other workloads.
 func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload) {
 	w.Affinity = rc.tenancy.affinity(view)
@@ -311,6 +326,9 @@ func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) 
 		}
 
 		x := decide.Instance{Cell: cell, MoveTo: rc.rebalancer.requestedMove(view, cell, record)}
+		if x.MoveTo == 0 && view.spec != nil && view.group == "" {
+			x.MoveTo = rc.tenancy.moveWithLead(view, cell)
+		}
 		x.Awaited = rc.jobs.isAwaited(view, cell, record)
 		x.Displaced = w.Rivals[cell] && rc.views.hasRival(view, cell, record)
 		if cell == rc.self && rc.cells.mode.acts {

@@ -19,7 +19,8 @@ type rolloutView struct {
 	good            []byte                              // encoded spec
 	revisions       map[string]revision                 // by field
 	fetched         map[wire.CellID][]schema.Assignment // see schema.RolloutFetched
-	done            map[uint64]*schema.CellEndpoint     // by replica
+	crashed         map[wire.CellID]schema.CrashMark
+	done            map[uint64]*schema.CellEndpoint // by replica
 	moves           []schema.Assignment
 	born            uint64 // see schema.RolloutBorn
 	runs            job.Runs
@@ -49,7 +50,7 @@ func (o *Orchestrator) viewRollout(key string) {
 	if view == nil {
 		view = &rolloutView{
 			fields: map[string]struct{}{}, revisions: map[string]revision{}, fetched: map[wire.CellID][]schema.Assignment{},
-			done: map[uint64]*schema.CellEndpoint{},
+			done: map[uint64]*schema.CellEndpoint{}, crashed: map[wire.CellID]schema.CrashMark{},
 		}
 		o.views.rollouts[name] = view
 	}
@@ -71,7 +72,7 @@ func (o *Orchestrator) viewRollout(key string) {
 			if field == schema.RolloutAttended {
 				w.attended = o.host.Now()
 			}
-			if field == schema.RolloutMoves {
+			if field == schema.RolloutMoves || strings.HasPrefix(field, schema.RolloutCrashed) {
 				o.queue.enqueueProject(w)
 			}
 			o.rollouts.applyRollout(w)
@@ -113,6 +114,11 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 		delete(v.fetched, wire.CellID(number))
 		if len(values) > 0 {
 			v.fetched[wire.CellID(number)] = assignmentsOf(values)
+		}
+	case kind+"-" == schema.RolloutCrashed:
+		delete(v.crashed, wire.CellID(number))
+		if mark, ok := schema.ParseCrashMark(newest); ok {
+			v.crashed[wire.CellID(number)] = mark
 		}
 	case kind+"-" == schema.RolloutDone:
 		delete(v.done, number)

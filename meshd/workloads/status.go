@@ -164,6 +164,9 @@ func (r *reporter) factsOf(view *workloadView) *summary.Facts {
 		failures := r.denials.failuresOf(view, view.digest)
 		last := failures[len(failures)-1]
 		facts.CrashLoop = fmt.Sprintf("on %s: %s", last.cell, last.Reason)
+		if r.tenancy.hasCrashedEverywhere(view) {
+			facts.CrashLoop += "; it has failed on every host that has its data"
+		}
 	}
 
 	return facts

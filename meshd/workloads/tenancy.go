@@ -169,6 +169,7 @@ const (
 	penaltyShared = 1 << iota // it has another replica of the workload
 	penaltyTight              // its disk may be too small
 	penaltyImage              // it has failed to fetch an image
+	penaltyCrash              // a service has kept exiting there
 )
 
 // request asks for a cell that can take over the tenants of a slot.
@@ -200,6 +201,9 @@ func (ty *tenancy) request(view *workloadView, slot uint16, tenants []tenant) *p
 		}
 		if ty.views.failsToFetch(view.group, slot, c.ID) {
 			penalty += penaltyImage
+		}
+		if ty.views.hasCrashedOn(c.ID, tenants...) {
+			penalty += penaltyCrash
 		}
 		return penalty
 	}
@@ -288,12 +292,8 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 	case cannotUpdate:
 		cells = ty.candidates(view, slot, desired)
 	default:
-		requested := ty.requestedOwner(current, slot, owner)
-		if requested != 0 && slices.Contains(ty.hostsFor(view.key, slot), requested) {
-			return requested
-		}
-		if home := ty.cellToJoin(view); home != 0 {
-			return home
+		if to := ty.optionalMove(view, slot, owner, current); to != 0 {
+			return to
 		}
 		if ty.isDoubledUp(view, slot, owner) {
 			cells = slices.DeleteFunc(ty.candidates(view, slot, current), func(id wire.CellID) bool { return !ty.isVacant(view, slot, id) })
@@ -305,6 +305,23 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 	}
 
 	return cells[0]
+}
+
+// optionalMove returns the cell to which a replica's volumes should go although their owner could keep them, or 0.
+func (ty *tenancy) optionalMove(view *workloadView, slot uint16, owner wire.CellID, tenants []tenant) wire.CellID {
+	wishes := [...]wire.CellID{
+		ty.requestedOwner(tenants, slot, owner),
+		ty.moveWithProject(view, slot, owner),
+		ty.moveWithLead(view, owner),
+		ty.cellToJoin(view),
+	}
+	for _, to := range wishes {
+		if to != 0 && slices.Contains(ty.hostsFor(view.key, slot), to) {
+			return to
+		}
+	}
+
+	return ty.hostAfterCrashes(view, slot, tenants)
 }
 
 // departure is the reason why a replica's volumes have to leave their owner.

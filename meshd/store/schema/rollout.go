@@ -31,6 +31,8 @@ const (
 	// RolloutFetched, followed by a cell ID, holds an Assignment for each instance whose image that cell has fetched:
 	// one whose volumes are moving there, or a reservation that still lacks the image. To is 0 if the fetch has failed.
 	RolloutFetched = "fetched-"
+	// RolloutCrashed, followed by a cell ID, holds the CrashMark of that cell.
+	RolloutCrashed = "crashed-"
 	// RolloutDone, followed by a replica number as 16 hex digits, holds a CellEndpoint with the instance that completed
 	// the replica, or else the one whose revision last had its volumes. With "replicas all" the cell ID takes the place of the number. The key outlives the cell.
 	RolloutDone = "done-"
@@ -67,7 +69,7 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 		return workload, field, true
 	}
 
-	for _, prefix := range [...]string{revisionPrefix, RolloutFetched, RolloutDone, RolloutLive} {
+	for _, prefix := range [...]string{revisionPrefix, RolloutFetched, RolloutCrashed, RolloutDone, RolloutLive} {
 		if hasPrefix(field, prefix) {
 			return workload, field, isHex(field[len(prefix):])
 		}
@@ -277,4 +279,24 @@ func ParseMarks(value []byte) ([]Mark, error) {
 		marks = append(marks, Mark{binary.BigEndian.Uint64(rest), Outcome(rest[8])})
 	}
 	return marks, nil
+}
+
+// CrashMark records that a service with volumes kept exiting on a cell, although its configuration has been good.
+type CrashMark struct {
+	Digest uint64 // workload.Spec.LayerDigest, which a restart does not change
+	Time   int64  // in Unix seconds, by the clock of that cell
+}
+
+// AppendCrashMark encodes m.
+func AppendCrashMark(dst []byte, m CrashMark) []byte {
+	dst = binary.BigEndian.AppendUint64(append(dst, valueVersion), m.Digest)
+	return binary.BigEndian.AppendUint64(dst, uint64(m.Time))
+}
+
+// ParseCrashMark is the inverse of AppendCrashMark. It ignores further bytes.
+func ParseCrashMark(value []byte) (m CrashMark, ok bool) {
+	if len(value) < 1+8+8 || value[0] != valueVersion {
+		return CrashMark{}, false
+	}
+	return CrashMark{Digest: binary.BigEndian.Uint64(value[1:]), Time: int64(binary.BigEndian.Uint64(value[9:]))}, true
 }

@@ -68,7 +68,7 @@ type Instance struct {
 	Cell wire.CellID
 	// Archived marks a copy of a record that is kept for when the original is lost with its cell.
 	Archived bool
-	// MoveTo is the cell to which an operator has sent the instance, or 0.
+	// MoveTo is the cell to which an operator has sent the instance, or to which its project is moving, or 0.
 	MoveTo wire.CellID
 	// Displaced is set if an older instance on the cell belongs to a workload that must not share a cell with it.
 	Displaced bool
@@ -95,6 +95,9 @@ type Workload struct {
 	Desired *Revision
 	// Revisions lists the other revisions that the records name, as far as their specs are known.
 	Revisions []*Revision
+	// LastGood stands in for a current revision that can no longer start, while the desired one cannot either. An operator
+	// signs only a new revision and the last good one, which retires any that was still on probation. It may be nil.
+	LastGood  *Revision
 	Instances []Instance
 
 	// Frozen keeps all instances as they are. Only lost replicas are restored.
@@ -327,6 +330,9 @@ func (p *pass) revision(digest uint64) *Revision {
 		}
 	}
 
+	if p.LastGood != nil && p.LastGood.Digest == digest {
+		return p.LastGood
+	}
 	return nil
 }
 

@@ -17,7 +17,7 @@ func (p *pass) setTerms(r *replica, successor *Revision, record *schema.Endpoint
 
 	// A cell that returns can bring a current revision from an earlier workload of this name, whose spec is lost.
 	isFallback := func(x *member) bool { return x.serving() && x.Passed && p.revision(x.Digest).startable() }
-	canRestart := p.revision(r.current.Digest).startable() || r.has(isFallback)
+	canRestart := p.revision(r.current.Digest).startable() || p.LastGood.startable() || r.has(isFallback)
 
 	// A predecessor that runs on beside its successor needs no new start, so it counts even if its signature is retired.
 	keepsServing := serves && !record.Replaces
@@ -49,3 +49,22 @@ func (x *member) standsIn() bool { return x.tentative && x.Replaces && !x.reserv
 // relieves reports whether the instance lets a worse one of its replica go. A successor on probation cannot do that for
 // its predecessor.
 func (x *member) relieves(other *member) bool { return x.ready() && (!x.tentative || other.tentative) }
+
+// fallBack makes the last good revision the current one of a replica that needs an instance, and could start no other.
+func (p *pass) fallBack(r *replica) {
+	if r.current == nil || !p.LastGood.startable() || p.revision(r.current.Digest) != nil {
+		return
+	}
+
+	mayStay := func(x *member) bool { return r.isCurrent(x.Digest) && x.Exists() && x.penalty == 0 }
+	canUpdate := p.Desired.startable() && !p.Stalled
+	if canUpdate || r.has(mayStay) {
+		return
+	}
+
+	// The instance that restores the replica inherits this standing, and so publishes it.
+	record := schema.EndpointInstance{Slot: r.slot, Digest: p.LastGood.Digest, Generation: r.nextGeneration(), Current: true}
+	r.current = &member{Instance: &Instance{EndpointInstance: record}}
+	r.proven = true
+	r.passed = true
+}

@@ -30,6 +30,7 @@ type member struct {
 	penalty int
 	// tentative is set for a successor on probation. If it is also withdrawn, it gives way to the current revision.
 	tentative, withdrawn bool
+	atHome               bool // see isAtHome
 }
 
 func (x *member) reserved() bool { return x.State == schema.EndpointReserved }
@@ -137,6 +138,7 @@ func (r *replica) compare(a, b *member) int {
 		trueFirst(r.isCurrent(a.Digest), r.isCurrent(b.Digest)),
 		cmp.Compare(a.Digest, b.Digest),
 		cmp.Compare(a.penalty, b.penalty),
+		trueFirst(a.atHome, b.atHome),
 		trueFirst(a.serving(), b.serving()),
 		trueFirst(!a.reserved(), !b.reserved()),
 		cmp.Compare(a.Since, b.Since),
@@ -268,6 +270,7 @@ func (p *pass) desireEveryCell() {
 func (p *pass) examine(r *replica) {
 	p.findLive(r)
 	r.findCurrent()
+	p.fallBack(r)
 	p.findTentative(r)
 	slices.SortFunc(r.live, r.compare) // the order depends on the current revision
 	if r.current == nil {
@@ -299,9 +302,19 @@ func (p *pass) findLive(r *replica) {
 		// A cell always sees its own instances, also while the others have written it off.
 		if x.active() && (mayRun || x.Cell == p.Self) {
 			x.penalty = p.penalty(r, x)
+			x.atHome = p.isAtHome(x)
 			r.live = append(r.live, x)
 		}
 	}
+}
+
+// isAtHome reports whether a stateless instance is beside the volumes of its project's lead, and can be expected to work.
+//
+// A cell is the first to learn that it owns a volume. Two cells therefore never take each other for the owner, and never
+// stop their instances for each other. That would not hold for the destination of a move.
+func (p *pass) isAtHome(x *member) bool {
+	isStuck := x.State == schema.EndpointUnready || x.Overdue
+	return p.eager() && x.Cell == p.Affinity.Owner && !isStuck
 }
 
 // findCurrent selects the record that names the replica's current revision, if there is one.

@@ -349,7 +349,10 @@ func (p *pass) nextReserved(r *replica, x *member) (Action, Reason) {
 		// x does not wait for a better reservation, such as a successor whose image may never arrive. Once that one is
 		// prepared and x is in its way, whyRelease releases x; see yields.
 		betterReservation := other.reserved() && r.better(other, x)
-		return p.blocks(other, x) && !betterReservation
+
+		// Without runnerd, a cell neither starts its reservation nor releases it. It decides anew when runnerd returns.
+		isAbandoned := other.reserved() && other.cell.Unsupervised()
+		return p.blocks(other, x) && !betterReservation && !isAbandoned
 	})
 
 	// A replacement is always prepared first, because its start may make its revision the current one; see Observe.

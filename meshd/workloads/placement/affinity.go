@@ -27,6 +27,8 @@ type Affinity struct {
 	// Every other member prefers Homes, in their order, and then the cells that the request of the Lead would choose.
 	Homes []wire.CellID
 	Lead  *Request
+	// Owner is the cell that owns the lead's volumes, or 0. Of two instances of that member, the one there stays.
+	Owner wire.CellID
 	// CrowdsLead reports whether a cell could take the lead, but not together with that member. Such a cell comes last.
 	CrowdsLead func(*Cell) bool
 	// LimitMiB is that member's memory limit, or 0. It does not follow its lead to a cell with less memory.
