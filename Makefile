@@ -140,7 +140,7 @@ soak: ## run full fault matrices and long repetitions (several hours)
 # For the same reason, exhaustive tests run only a sample of their cases.
 .PHONY: race
 race: ## run the tests that start no cluster with the race detector (needs a C compiler)
-	@CGO_ENABLED=1 COLLOID_TIER=full COLLOID_SAMPLE=1 $(GO) test -race -short -json -timeout 60m $$($(GO) list $(PACKAGES) | grep -vx colloid.net/test/sim) | \
+	@CGO_ENABLED=1 COLLOID_TIER=full COLLOID_SAMPLE=1 $(GO) test -race -short -json -timeout 60m $$($(GO) list $(PACKAGES) | grep -v colloid.net/test/sim) | \
 		$(GO) run ./test/testreport
 
 .PHONY: bench

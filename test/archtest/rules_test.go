@@ -97,7 +97,7 @@ var layers = [][]string{
 	{"cli"},
 	{"test/clitest"},
 	{"cmd", "packaging", "systemd", "examples", "test/testreport", "test/invariants", "test/mutants", "test/archtest"},
-	{"test/cluster", "test/dockerd", "test/gate"},
+	{"test/sim/search", "test/cluster", "test/dockerd", "test/gate"},
 	{"test/e2e/debimage", "test/demo", "test/chaos/judge"},
 	{"test/chaos", "test/differential"},
 	{"test/e2e", "test/bench", "test/sso", "test/vm"},

@@ -549,6 +549,18 @@ var mutants = []mutant{
 		suite: suite{"meshd/workloads/placement", "TestTheShortfallCountsEverythingThatHasToFit"},
 	},
 	{
+		name:  "placement-retries-a-host-after-crashes",
+		file:  "meshd/workloads/crashes.go",
+		edits: []edit{{"!ty.views.hasCrashedOn(cell, tenants...)", "true"}},
+		suite: suite{"test/sim", "TestCrashes_EachHostIsTriedOnceADay"},
+	},
+	{
+		name:  "placement-keeps-the-older-copy",
+		file:  "meshd/workloads/decide/replica.go",
+		edits: []edit{{"trueFirst(a.atHome, b.atHome),", ""}},
+		suite: suite{"test/sim/search", "TestSingleEvents"},
+	},
+	{
 		name:  "placement-forgets-the-predecessor",
 		file:  "meshd/workloads/decide/step.go",
 		edits: []edit{{"r.has(func(y *member) bool { return y.tentative })", "false"}},

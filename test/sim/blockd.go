@@ -226,7 +226,7 @@ func (b *blockd) step() {
 	}
 
 	if isConnecting {
-		b.tell(func(c *synchronous.Driver) { c.HelperListed(b.describe()) })
+		b.announce()
 	}
 }
 
@@ -238,7 +238,14 @@ func (b *blockd) isEqual(x, y *blockpb.Status) bool {
 	return bytes.Equal(b.encoded[0], b.encoded[1])
 }
 
-func (b *blockd) describe() *blockpb.Host { return &blockpb.Host{Port: 1, Stopping: b.isStopping} }
+// announce tells meshd about the machine.
+func (b *blockd) announce() {
+	host := &blockpb.Host{Port: 1, Stopping: b.isStopping}
+	if b.node.hasFullDisk {
+		host.RoomMib = new(uint32(0))
+	}
+	b.tell(func(c *synchronous.Driver) { c.HelperListed(host) })
+}
 
 // drive obeys meshd as the real blockd does, and returns the replica's status.
 func (b *blockd) drive(r *blockReplica) *blockpb.Status {
@@ -298,6 +305,7 @@ func (b *blockd) drive(r *blockReplica) *blockpb.Status {
 
 	status := r.describe(s)
 	status.Serving = isServing
+	b.node.describeDisk(status)
 	return status
 }
 

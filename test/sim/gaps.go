@@ -26,7 +26,7 @@ func (i *instance) lacksDependency() bool {
 	started := i.node.world.started
 	return isProgram(i.runs.Image, imageNeeds) && slices.ContainsFunc(i.runs.DependsOn, func(d workload.Dependency) bool {
 		all := slices.Concat(started[schema.PrefixSpread+d.Name], started[schema.PrefixStateful+d.Name])
-		return !slices.ContainsFunc(all, (*instance).isReadyNow)
+		return d.Condition != workload.ConditionCompleted && !slices.ContainsFunc(all, (*instance).isReadyNow)
 	})
 }
 
@@ -172,13 +172,29 @@ func (b *blame) write(w *World, n *Node, record *wire.Record) error {
 		isSibling := spec.Project != "" && other.Project == spec.Project
 		isAwaited := other.Replicas > 0 && other.Restart == workload.RestartAlways
 		isInGap := age > stillAfter/2 && age < gap.ExcuseMax-2*gap.Settling
-		isExcused := isSibling && isAwaited && isInGap
+		isExcused := isSibling && isAwaited && isInGap && n.host.canLaunch() && !n.dependsOn(other, name)
 		areBothBroken := !works(spec.Image) && !works(other.Image)
 		if isExcused && !w.exempt(areBothBroken, "BLAME, two broken revisions do not excuse each other") {
 			return fmt.Errorf("n%d reports a failure of %s, although %s was stopped %v ago", n.Index, key, otherKey, age)
 		}
 	}
 	return nil
+}
+
+// dependsOn reports whether a spec requires the workload with a name, directly or indirectly.
+func (n *Node) dependsOn(spec *workload.Spec, name string) bool {
+	pending := []*workload.Spec{spec}
+	for i := 0; i < len(pending); i++ {
+		for _, d := range pending[i].DependsOn {
+			if d.Name == name {
+				return true
+			}
+			if _, next := n.Orchestrator().Named(d.Name); next != nil && !slices.Contains(pending, next) {
+				pending = append(pending, next)
+			}
+		}
+	}
+	return false
 }
 
 func (b *blame) observe(w *World) error {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
@@ -33,6 +34,8 @@ type host struct {
 	Deny func(spec *workload.Spec) string
 	// Broken makes every program fail at startup on this host.
 	Broken bool
+	// Crashes does that for the workloads with these keys.
+	Crashes map[string]bool
 	// ClosedPort is one on which no program listens, so an instance that must listen on it does not become ready.
 	ClosedPort uint16
 	// CannotLaunch makes every start fail before there is a process, as on a host without room for the image.
@@ -54,6 +57,7 @@ type instance struct {
 	exitCode int32
 	started  time.Duration
 	restarts uint32
+	oomKills uint32
 	handed   bool // runnerd has the environment that the specification names
 
 	node *Node
@@ -64,7 +68,7 @@ type instance struct {
 
 func newHost(n *Node) *host {
 	return &host{node: n, instances: make(map[reconcile.InstanceID]*instance), StartDelay: 100 * time.Millisecond,
-		slots: make(map[slotName]*instance),
+		slots: make(map[slotName]*instance), Crashes: map[string]bool{},
 		Flags: defaultRuntimes, preparing: preparing{Fetch: prepareTime, here: make(map[string]bool)}}
 }
 
@@ -74,6 +78,7 @@ func (h *host) crash() {
 	}
 
 	h.run++
+	h.isReleasing = false
 	h.dropPreparing()
 	h.instances = make(map[reconcile.InstanceID]*instance)
 }
@@ -95,10 +100,7 @@ func (h *host) greet() {
 	n := h.node
 	n.input(func(now clock.Instant) {
 		n.cell.Do(now, func() {
-			n.Orchestrator().HelperHello(workloads.HelperHello{
-				Software: "sim", Flags: h.Flags | h.portFlags(),
-				Capacity: n.machine.capacity(),
-			})
+			n.Orchestrator().HelperHello(h.hello())
 			n.assembly.Images.HelperHello()
 		})
 
@@ -109,6 +111,17 @@ func (h *host) greet() {
 		n.cell.Do(now, func() { n.Orchestrator().HelperListing() })
 	})
 }
+
+func (h *host) hello() workloads.HelperHello {
+	hello := workloads.HelperHello{Software: "sim", Flags: h.Flags | h.portFlags(), Capacity: h.node.machine.capacity()}
+	if h.node.hasFullDisk {
+		hello.Flags |= schema.FlagDiskFull
+		hello.Alarms = []api.Alarm{api.AlarmDiskFull.Critical("runnerd: the disk is nearly out of space", "Free some space.")}
+	}
+	return hello
+}
+
+func (h *host) canLaunch() bool { return !h.CannotLaunch && !h.node.hasFullDisk }
 
 func (h *host) sorted() []*instance {
 	list := make([]*instance, 0, len(h.instances))
@@ -128,7 +141,7 @@ func (h *host) actual(i *instance) reconcile.Actual {
 
 	return reconcile.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
 		Reason: reason, AwaitsWithdrawal: h.isReleasing && i.state == reconcile.Stopping,
-		Address:  h.node.bpfd.address(i),
+		Address: h.node.bpfd.address(i), OOMKills: i.oomKills,
 		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
 }
 
@@ -255,6 +268,10 @@ func (h *host) gone(i *instance) {
 // leave stops runnerd. Its instances keep running.
 func (h *host) leave() {
 	h.away = true
+	h.disconnect()
+}
+
+func (h *host) disconnect() {
 	h.forget()
 	h.dropPreparing()
 	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperGone() }) })

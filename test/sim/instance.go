@@ -145,7 +145,7 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 	}
 
 	h.later(i, delay, reconcile.Starting, func() {
-		if h.CannotLaunch {
+		if !h.canLaunch() {
 			h.ended(i, reconcile.ExitUnknown, pause)
 			return
 		}
@@ -154,7 +154,7 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 		if holder != nil {
 			h.node.world.Tracef("n%d: %s cannot open its port because %s is using it", h.node.Index, i.key, holder.key)
 		}
-		exitsAtOnce := isProgram(image, imageCrashes) || i.lacksDependency()
+		exitsAtOnce := isProgram(image, imageCrashes) || h.Crashes[i.key] || i.lacksDependency()
 		if holder != nil || h.Broken || exitsAtOnce {
 			h.ended(i, 1, pause)
 			return
@@ -185,7 +185,7 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 func (h *host) ended(i *instance, code int32, pause time.Duration) {
 	i.exitCode = code
 	completed := code == 0 && i.runs.Restart == workload.RestartOnFailure
-	isInterrupted := code == reconcile.ExitUnknown && !i.runs.Job && !h.CannotLaunch
+	isInterrupted := code == reconcile.ExitUnknown && !i.runs.Job && h.canLaunch()
 	if completed || (i.runs.Restart == workload.RestartNever && !isInterrupted) {
 		i.state = reconcile.Exited
 		h.report(i)

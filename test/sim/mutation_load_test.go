@@ -547,14 +547,16 @@ func (r restless) Distance(key string, slot uint16, cell wire.CellID) int {
 }
 
 func TestRebalanceCheckerFires(t *testing.T) {
+	testenv.Full(t)
 	eachSite(t, 3, Machine{}, func(s site) {
-		s.hostOf(s.addShop("p")...)
+		host := s.hostOf(s.addService("p", "stateful", "db"))
 		s.pass(15 * time.Second)
 		for _, n := range s.nodes {
 			n.Orchestrator().SetVolumes(restless{n.assembly.Volumes})
+			n.host.Mute = n != host // so the destination never admits the service
 		}
 
-		s.rebalanceTwice()
-		s.expectViolation(time.Second, "REBALANCE", "a second rebalance")
+		s.checkRebalance()
+		s.expectViolation(time.Second, "REBALANCE", "not converged")
 	})
 }

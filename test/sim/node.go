@@ -70,6 +70,8 @@ type Node struct {
 	emptied     bool          // an operator has drained it at some time
 	forced      bool          // it was told to leave by force
 
+	hasFullDisk, hasSlowDisk bool // see SetDiskFull and SetDiskSlow
+
 	reservations map[slotName]time.Duration // when its cell last reserved each replica
 }
 
@@ -144,7 +146,7 @@ func (n *Node) Boot() {
 		Images:       n.copier.config(),
 		Cell:         config,
 		Network:      n.bpfd.start(n),
-		Orchestrator: workloads.Config{Runner: n.host, Rebooted: n.rebooted, Trace: n.stepped},
+		Orchestrator: workloads.Config{Runner: n.host, Rebooted: n.rebooted, RunnerExpected: n.host.away, Trace: n.stepped},
 	})
 
 	n.rebooted = false

@@ -24,7 +24,7 @@ func forEachKindOfVolume(t *testing.T, test func(d database, v1, v2 string)) {
 			t.Run(fmt.Sprintf("synchronous=%t,process=%t", isSynchronous, prefix == "/bin/"), func(t *testing.T) {
 				t.Parallel()
 				d := database{World: form(t, Options{Seed: 1, Cells: 3, Synchronous: isSynchronous}), t: t}
-				d.World.requireSignatures()
+				d.World.RequireSignatures()
 				run(t, d.World, 5*time.Second)
 				d.apply(prefix+"v1", 30*time.Second)
 

@@ -138,7 +138,7 @@ func TestAShutdownOfOneOfTwoHostsNeedsNoOperator(t *testing.T) {
 			stopping := []*Node{owner, spare}[i]
 
 			c.isEnding = true
-			stopping.shutDown()
+			stopping.shutDown(stopping.saveAndExit)
 			until(t, c.World, 15*time.Second, "the shutdown", func() bool { return !stopping.Up() })
 			c.awaitWrite(5 * time.Second)
 		})

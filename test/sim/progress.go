@@ -121,7 +121,7 @@ func (p *progress) observe(w *World) error {
 			}
 			desired := !one.frozen && !one.spec.EveryCell && i.id.Slot < one.spec.Replicas
 			knownReady := works(i.runs.Image) && i.state == reconcile.Ready && w.now-i.started > noticeWithin
-			if desired && knownReady && !slices.ContainsFunc(all, rival) {
+			if desired && knownReady && !w.exempt(slices.ContainsFunc(all, rival), "PROGRESS, a bad revision runs in the same replica") {
 				p.served[slotName{i.key, i.id.Slot}] = i.runs
 			}
 		}
@@ -150,8 +150,8 @@ func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
 
 // decided forgets the revision of an instance that has made way for its successor. act has done so when the successor
 // was prepared, but the instance has served since, and observe may have noted it again.
-func (p *progress) decided(_ *World, _ *Node, key string, _ schema.EndpointState, step decide.Step) error {
-	if startsInPlace(step) {
+func (p *progress) decided(w *World, _ *Node, key string, _ schema.EndpointState, step decide.Step) error {
+	if w.exempt(startsInPlace(step), "PROGRESS, a successor may have taken over") {
 		delete(p.served, slotName{key, step.Record.Slot})
 	}
 	return nil
@@ -236,23 +236,37 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	}
 
 	for _, n := range machines {
-		// Constraints are not part of a revision, so any that were written with it may apply.
-		unsuited := slices.ContainsFunc(p.written[one.key], func(other *workload.Spec) bool {
-			ok, _ := n.offers(other)
-			return !ok && other.InstanceDigest() == spec.InstanceDigest()
-		})
-
-		occupied := slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == one.key && i.id.Slot != slot })
-		fits := n.room(spec, func(*instance) bool { return true }) == nil
-		if !fits || unsuited || occupied {
-			continue
-		}
-		if n.takesWork() && !n.runsRival(one.key, one.spec) && !n.awaitsVolume(one.key) {
+		if p.mustTake(n, one, slot, spec) {
 			return fmt.Errorf("%s/%d does not serve, although n%d could run %s", one.key, slot, n.Index, spec.Image)
 		}
 	}
 
 	return nil
+}
+
+// mustTake reports whether a machine has no reason to leave a replica down that has served with a spec.
+func (p *progress) mustTake(n *Node, one *wanted, slot uint16, spec *workload.Spec) bool {
+	suits, _ := n.offers(spec)
+	fits := n.room(spec, func(*instance) bool { return true }) == nil
+	if !suits || !fits || !n.takesWork() || n.runsRival(one.key, one.spec) {
+		return false // the operator's own settings exclude it
+	}
+
+	// Constraints are not part of a revision, so any that were written with it may apply.
+	wasExcluded := slices.ContainsFunc(p.written[one.key], func(other *workload.Spec) bool {
+		ok, _ := n.offers(other)
+		return !ok && other.InstanceDigest() == spec.InstanceDigest()
+	})
+	isOccupied := slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == one.key && i.id.Slot != slot })
+
+	switch w := n.world; {
+	case w.exempt(wasExcluded, "PROGRESS, other constraints of the revision exclude the machine"):
+	case w.exempt(isOccupied, "PROGRESS, the machine has another replica"):
+	case w.exempt(n.awaitsVolume(one.key), "PROGRESS, the machine keeps capacity for a replica that waits for its volume"):
+	default:
+		return true
+	}
+	return false
 }
 
 // volumeHosts returns the machine that has the volumes of a replica, if it is up. They must have an owner that is up,

@@ -31,7 +31,7 @@ type restoreWorld struct {
 
 func newRestoreWorld(t *testing.T, seed uint64) restoreWorld {
 	w := restoreWorld{form(t, Options{Seed: seed, Cells: 3 + int(seed%3), Synchronous: seed%3 != 0}), t}
-	if seed%2 == 1 && !w.World.requireSignatures() {
+	if seed%2 == 1 && !w.World.RequireSignatures() {
 		t.Fatal("the cells are not admitted")
 	}
 

@@ -124,7 +124,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 		w.fail("BOOT-2", "%w", err)
 		return result
 	}
-	if s.Signed && !w.requireSignatures() {
+	if s.Signed && !w.RequireSignatures() {
 		return result
 	}
 	if s.Prepare != nil {

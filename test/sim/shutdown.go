@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/meshd/volumes/synchronous"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/volumed/blockd/replica"
 )
@@ -16,6 +15,8 @@ const (
 	saveDelay = 3 * time.Second
 	// shutdownWithin is the deadline for all machines to be off. It is blockd's longest wait, which must not run out.
 	shutdownWithin = time.Minute
+	// handOverWithin is how long a stopping blockd waits for its successors to lead.
+	handOverWithin = 2 * time.Second
 )
 
 // shutDownAll ends a run as a UPS would, if all machines are up and one serves a synchronous volume. It verifies that every
@@ -31,7 +32,7 @@ func (w *World) shutDownAll() {
 
 	w.isEnding = true
 	for _, n := range w.nodes {
-		w.After(time.Duration(w.random.Int64N(int64(shutdownSpread))), n.shutDown)
+		w.After(time.Duration(w.random.Int64N(int64(shutdownSpread))), func() { n.shutDown(n.saveAndExit) })
 	}
 	if w.Run(shutdownWithin) != nil {
 		return
@@ -47,18 +48,29 @@ func (w *World) shutDownAll() {
 	}
 }
 
+// ShutDown begins a clean shutdown, in which each instance uses its stop grace period. The machine then loses power.
+func (n *Node) ShutDown() {
+	n.shutDown(func(i *instance) {
+		i.state = reconcile.Stopping
+		n.host.report(i)
+		n.host.later(i, time.Duration(i.runs.StopGraceSeconds)*time.Second, reconcile.Stopping, func() { n.host.gone(i) })
+	})
+}
+
+// IsShuttingDown reports whether a shutdown has begun, and the machine still has power.
+func (n *Node) IsShuttingDown() bool { return n.host.isReleasing }
+
 // shutDown stops the machine in systemd's order: the instances, then the mounts and blockd, and then meshd.
-func (n *Node) shutDown() {
-	w := n.world
-	w.Tracef("n%d shuts down", n.Index)
+func (n *Node) shutDown(stop func(*instance)) {
+	n.world.Tracef("n%d shuts down", n.Index)
 	n.host.isReleasing = true
 	for _, i := range n.host.sorted() {
-		n.saveAndExit(i)
+		stop(i)
 	}
 
 	isEmpty := func() bool { return len(n.host.instances) == 0 }
-	w.when(isEmpty, func() {
-		n.host.leave()
+	n.when(isEmpty, func() {
+		n.host.disconnect()
 		n.blockd.linger()
 	})
 }
@@ -77,30 +89,40 @@ func (n *Node) saveAndExit(i *instance) {
 
 	history, due := n.blockd.replicas[at].history, n.world.now+saveDelay
 	isSaved := func() bool { return history.at >= due && history.owner == n.ID() }
-	n.world.when(func() bool { return n.host.instances[i.id] != i || isSaved() }, func() { n.host.gone(i) })
+	n.when(func() bool { return n.host.instances[i.id] != i || isSaved() }, func() { n.host.gone(i) })
 }
 
 // linger hands the machine's volumes over, and cuts the power once meshd needs none of its replicas.
 func (b *blockd) linger() {
 	b.isStopping = true
-	b.tell(func(c *synchronous.Driver) { c.HelperListed(b.describe()) })
+	b.announce()
 	for _, r := range b.replicas {
 		if r.mount != nil {
 			r.successor = r.want.GetSuccessor()
 		}
 	}
 
-	isNeeded := func(r *blockReplica) bool { return r.want.GetNeeded() }
-	b.node.world.when(func() bool { return !slices.ContainsFunc(b.replicas, isNeeded) }, b.node.PowerOff)
+	w := b.node.world
+	began := w.now
+	mustWait := func(r *blockReplica) bool {
+		hasHandedOver := r.sent.GetHasLeader() && !r.sent.GetLeading()
+		isHandingOver := r.successor != 0 && !hasHandedOver && w.now-began < handOverWithin
+		return isHandingOver || r.want.GetNeeded()
+	}
+	mayStop := func() bool { return !slices.ContainsFunc(b.replicas, mustWait) || w.now-began > shutdownWithin }
+	b.node.when(mayStop, b.node.PowerOff)
 }
 
-// when calls do as soon as a condition holds.
-func (w *World) when(holds func() bool, do func()) {
-	w.After(replica.TickInterval, func() {
-		if holds() {
+// when calls do as soon as a condition holds, unless the machine loses power first.
+func (n *Node) when(holds func() bool, do func()) {
+	run := n.host.run
+	n.world.After(replica.TickInterval, func() {
+		switch {
+		case n.host.run != run:
+		case holds():
 			do()
-		} else {
-			w.when(holds, do)
+		default:
+			n.when(holds, do)
 		}
 	})
 }

@@ -40,8 +40,8 @@ type terminal struct{ *Node }
 
 func (n *Node) terminal() terminal { return terminal{n} }
 
-// requireSignatures pins the root key on all machines of a formed cluster, and waits until every cell is admitted.
-func (w *World) requireSignatures() bool {
+// RequireSignatures pins the root key on all machines of a formed cluster, and waits until every cell is admitted.
+func (w *World) RequireSignatures() bool {
 	w.signing = signing{true, map[trust.Digest]*workload.Spec{}, map[wire.Dot]map[wire.CellID]uint64{}}
 	for _, n := range w.nodes {
 		n.input(func(now clock.Instant) { n.cell.Do(now, func() { n.cell.Authority().SetPin(rootKey, nil) }) })

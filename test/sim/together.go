@@ -42,12 +42,7 @@ func checkTogether() *Checker {
 func (t *togetherness) look(w *World) error {
 	for _, name := range sortedKeys(t.whole) {
 		p := t.whole[name]
-		since := p.at - time.Second // a write may be logged just before the look that finds all stores equal without it
-		hasOtherFault := slices.ContainsFunc(w.nodes, func(n *Node) bool {
-			return n != p.host && (n.QuietFor() < w.now-since || !n.takesWork())
-		})
-		hasCommand := t.written >= since || w.rebalanced
-		if hasCommand || hasOtherFault || w.stormedWithin(w.now-since) {
+		if t.hasOtherEvent(w, p) {
 			delete(t.whole, name)
 			continue
 		}
@@ -60,7 +55,13 @@ func (t *togetherness) look(w *World) error {
 		}
 
 		hosts, allServe := w.hostsOf(p.services)
-		if !allServe || slices.Contains(hosts, p.host) {
+		hasStayed := len(hosts) == 1 && hosts[0] == p.host
+		if !allServe || hasStayed {
+			continue
+		}
+
+		// A move may be in progress, or the machine's faults may have followed each other. Package search has no such doubts.
+		if w.exempt(slices.Contains(hosts, p.host), "TOGETHER, a part of the project is still on its machine") {
 			continue
 		}
 
@@ -78,11 +79,24 @@ func (t *togetherness) look(w *World) error {
 	return nil
 }
 
+// hasOtherEvent reports whether anything has happened to a project beyond the fate of its machine. Only a single event
+// has the promise. Package search counts the splits after two.
+func (t *togetherness) hasOtherEvent(w *World, p wholeProject) bool {
+	since := p.at - time.Second // a write may be logged just before the look that finds all stores equal without it
+	hasOtherFault := slices.ContainsFunc(w.nodes, func(n *Node) bool {
+		return n != p.host && (n.QuietFor() < w.now-since || !n.takesWork())
+	})
+
+	return w.exempt(t.written >= since || w.rebalanced, "TOGETHER, an operator has changed a workload meanwhile") ||
+		w.exempt(hasOtherFault, "TOGETHER, another machine has a fault or is drained") ||
+		w.exempt(w.stormedWithin(w.now-since), "TOGETHER, the network is very bad")
+}
+
 // findWhole notes the projects that rest on one machine. Only those with synchronous volumes, or none, have the promise.
 func (t *togetherness) findWhole(w *World) {
 	projects := map[string][]wanted{}
 	for _, one := range w.nodes[0].wanted() {
-		if one.frozen {
+		if w.exempt(one.frozen, "TOGETHER, a frozen workload may belong to any project") {
 			return
 		}
 
@@ -95,7 +109,9 @@ func (t *togetherness) findWhole(w *World) {
 
 	hasNoPromise := func(one wanted) bool {
 		hasSnapshotVolume := len(one.spec.Volumes) > 0 && !one.spec.IsSync()
-		return one.spec.Replicas != 1 || hasSnapshotVolume || !w.rests(&one)
+		return !w.rests(&one) ||
+			w.exempt(one.spec.Replicas != 1, "TOGETHER, a replicated service shares a volume") ||
+			w.exempt(hasSnapshotVolume, "TOGETHER, the project has a snapshot volume")
 	}
 	for name, services := range projects {
 		if hosts, _ := w.hostsOf(services); len(hosts) == 1 && !slices.ContainsFunc(services, hasNoPromise) {
@@ -165,7 +181,7 @@ func (w *World) tryProjects() {
 	case len(t.whole) > 0 && w.random.IntN(2) == 0:
 		w.cutPowerOf(t.whole[sortedKeys(t.whole)[0]])
 	case slices.ContainsFunc(w.nodes[0].wanted(), hasProject):
-		w.rebalanceTwice()
+		w.checkRebalance()
 	}
 }
 
@@ -185,68 +201,18 @@ func (w *World) cutPowerOf(p wholeProject) {
 	}
 }
 
-// rebalanceTwice verifies REBALANCE on a cluster that has recovered: once the moves of a rebalance are done, a second one
-// leaves the projects where they are.
-func (w *World) rebalanceTwice() {
-	n := w.nodes[0]
-	isInProject := func(move api.Move) bool {
-		return slices.ContainsFunc(n.wanted(), func(one wanted) bool {
-			return one.key == move.Key && !one.frozen && one.spec.Project != "" && one.spec.Replicas == 1
-		})
-	}
-
-	isDamped := slices.ContainsFunc(n.status().Cells, func(c api.CellInfo) bool { return c.HeldSeconds > 0 })
-	if w.exempt(isDamped, "REBALANCE, a cell takes no work yet") {
-		return
-	}
-
-	began, full := w.now, w.fullCells()
-	moves := n.rebalance()
-	if w.exempt(slices.ContainsFunc(moves, w.mayRefuse), "REBALANCE, a host's policy shows only when a move is tried") {
+// checkRebalance verifies REBALANCE on a cluster that has recovered: each move that the command announces happens.
+func (w *World) checkRebalance() {
+	began := w.now
+	moves := w.nodes[0].rebalance()
+	if len(moves) == 0 || w.exempt(slices.ContainsFunc(moves, w.mayRefuse), "REBALANCE, a host's policy shows only when a move is tried") {
 		return
 	}
 
 	isUntried := func(move api.Move) bool {
 		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool { return i.started >= began && i.fulfils(move) })
 	}
-	hasFailed := func(move api.Move) bool {
-		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool { return i.fulfils(move) && i.node.host.instances[i.id] == i })
-	}
-	isDone := func() bool {
-		if slices.ContainsFunc(moves, isUntried) {
-			return false
-		}
-		return slices.ContainsFunc(moves, hasFailed) || (w.placed() == nil && w.sameState())
-	}
-
-	if len(moves) == 0 || !w.wait(workloadsWithin, "REBALANCE", isDone) || w.Run(restInterval) != nil {
-		return
-	}
-
-	if w.exempt(slices.ContainsFunc(moves, hasFailed), "REBALANCE, an instance has failed at its destination") {
-		return
-	}
-	if w.exempt(len(w.options.Distances) > 0, "REBALANCE, a move can give a volume nearer replicas") {
-		return
-	}
-	again := slices.DeleteFunc(n.rebalance(), func(move api.Move) bool { return !isInProject(move) })
-	wasFull := func(move api.Move) bool { return slices.Contains(full[move.Key], move.To) }
-	if len(again) > 0 && !w.exempt(slices.ContainsFunc(again, wasFull), "REBALANCE, the first run has freed capacity") {
-		w.fail("REBALANCE", "after the moves %v, a second rebalance makes the moves %v", moves, again)
-	}
-}
-
-// fullCells returns the cells that lack the capacity for one more instance, by the key of the workload.
-func (w *World) fullCells() map[string][]string {
-	full := map[string][]string{}
-	for _, one := range w.nodes[0].wanted() {
-		for _, n := range w.nodes {
-			if !one.frozen && n.room(one.spec, func(*instance) bool { return true }) != nil {
-				full[one.key] = append(full[one.key], n.ID().String())
-			}
-		}
-	}
-	return full
+	w.wait(workloadsWithin, "REBALANCE", func() bool { return !slices.ContainsFunc(moves, isUntried) })
 }
 
 // fulfils reports whether an instance of a moved workload is the one that the move asks for.
@@ -262,11 +228,21 @@ func (w *World) mayRefuse(move api.Move) bool {
 	})
 }
 
-// rebalance runs "colloid cluster rebalance", and returns the moves that it has begun.
-func (n *Node) rebalance() []api.Move {
-	var result api.Rebalance
-	n.Command(cell.Request{Code: api.CodeRebalance, Payload: []byte{0}}, func(r cell.Response) { _ = json.Unmarshal(r.Payload, &result) })
+// Rebalance runs "colloid cluster rebalance". done, which may be nil, gets the moves that have begun.
+func (n *Node) Rebalance(done func([]api.Move)) {
+	n.Command(cell.Request{Code: api.CodeRebalance, Payload: []byte{0}}, func(r cell.Response) {
+		var result api.Rebalance
+		_ = json.Unmarshal(r.Payload, &result) // a refusal has no moves
+		n.world.Tracef("* rebalance: %v", result.Moves)
+		if done != nil {
+			done(result.Moves)
+		}
+	})
+}
+
+// rebalance is like Rebalance, but waits for the answer.
+func (n *Node) rebalance() (moves []api.Move) {
+	n.Rebalance(func(begun []api.Move) { moves = begun })
 	_ = n.world.Run(time.Second) // a failure stays recorded
-	n.world.Tracef("* rebalance: %v", result.Moves)
-	return result.Moves
+	return moves
 }

@@ -1,0 +1,292 @@
+package search
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/test/sim"
+)
+
+const (
+	// visitInterval is how often the judge tries each service.
+	visitInterval = 250 * time.Millisecond
+	// restAfter is how long the cells must decide nothing to be at rest.
+	restAfter = 25 * time.Second
+	// restWithin is the deadline for that, from the last event.
+	restWithin = 4 * time.Minute
+	// goodAfter is how long a revision must have served as the applied one to count as good.
+	goodAfter = (workload.MinReadyDefault + 2) * time.Second
+)
+
+// safetyRules are the simulator's checkers that apply to every case. Its volumes always check that no write is lost.
+var safetyRules = []string{"ATTEMPT", "ORDER", "PROBATION", "QUEUE", "TRANSITION"}
+
+// Verdict is the result of a case.
+type Verdict struct {
+	// Err lists the broken promises, and is nil if the case passes.
+	Err error
+	// Downtime is that of the service which was down for longest, while it could have run.
+	Downtime time.Duration
+	// IsSplit reports whether the project has ended up on several hosts, although no host is unable to run a service.
+	IsSplit bool
+	// Exception names the known limitation that excuses the case, if one does.
+	Exception string
+}
+
+// judge watches a cluster as its users would. It asks the simulated hosts, and never meshd, whether a service works.
+type judge struct {
+	*cluster
+	events  []Event
+	records map[*service]*record
+}
+
+// record is what the judge has seen of a service since it first served.
+type record struct {
+	downtime time.Duration
+	current  time.Duration // for how long the applied revision has served
+	lastGood int           // an index of service.revisions
+}
+
+// problem is a broken promise about one service.
+type problem struct {
+	service *service
+	symptom symptom
+	text    string
+}
+
+type symptom int
+
+const (
+	down symptom = iota
+	outdated
+	undrained
+)
+
+// Run plays a case and judges it. trace receives the timeline, and may be nil.
+//
+// Every case must be safe, and come to rest on the right version. One or two events must also keep within their budget of
+// downtime. A single event must not split the project, and its alarms must name the cause.
+func (c Case) Run(trace func(line string)) Verdict {
+	cluster, err := newCluster(c, trace)
+	if err != nil {
+		return Verdict{Err: err}
+	}
+
+	j := &judge{cluster: cluster, events: c.Events, records: map[*service]*record{}}
+	j.watch()
+	if err := j.deploy(c.Events); err != nil {
+		return Verdict{Err: err}
+	}
+	if err := errors.Join(j.weigh(j.findProblems()).Err, j.checkTogether()); err != nil {
+		return Verdict{Err: fmt.Errorf("before the first event: %w", err)}
+	}
+
+	for _, e := range c.Events {
+		if err := j.Run(e.Wait); err != nil {
+			return Verdict{Err: err}
+		}
+		j.begin(e)
+	}
+
+	return j.conclude()
+}
+
+func (j *judge) watch() {
+	for _, checker := range sim.Checkers() {
+		if slices.Contains(safetyRules, checker.Name) {
+			j.AddChecker(checker)
+		}
+	}
+	j.AddChecker(&sim.Checker{Every: visitInterval, Periodic: j.visit, Decided: j.noteDecision})
+}
+
+func (j *judge) visit(*sim.World) error {
+	for _, s := range j.services {
+		server, revision := j.serverOf(s)
+		if j.records[s] == nil && server != nil && !s.spec.Job {
+			j.records[s] = new(record)
+		}
+
+		r := j.records[s]
+		if r == nil {
+			continue
+		}
+		if server == nil && j.couldServe(s) {
+			r.downtime += visitInterval
+		}
+
+		applied := len(s.revisions) - 1
+		r.current += visitInterval
+		if revision != s.revisions[applied] {
+			r.current = 0
+		}
+		if r.current > goodAfter {
+			r.lastGood = applied
+		}
+	}
+
+	return nil
+}
+
+// noteDecision postpones the rest. A program that can run nowhere is rightly tried again and again.
+func (j *judge) noteDecision(_ *sim.World, _ *sim.Node, key string, _ schema.EndpointState, _ decide.Step) error {
+	s := j.services[slices.IndexFunc(j.services, func(s *service) bool { return s.key == key })]
+	if j.couldServe(s) {
+		j.expectActivity(0)
+	}
+	return nil
+}
+
+// couldServe reports whether there is a quorum, and a host in it that could run a service.
+func (j *judge) couldServe(s *service) bool {
+	// The previous version must not meet data that a bad release has written, and a job is never rolled back.
+	if s.isBroken && (s.hasVolumes() || s.spec.Job) {
+		return false
+	}
+	if s.needsDatabase() && !j.couldServe(j.service("db")) {
+		return false
+	}
+
+	return slices.ContainsFunc(j.hosts, func(h *host) bool {
+		return j.isInQuorum(h) && !h.isDrained && h.canStart(s) && h.hasUsableDisk(s)
+	})
+}
+
+// couldUpdate reports whether the applied version of a service works, and so do those of its dependencies.
+func (j *judge) couldUpdate(s *service) bool {
+	holdsItUp := func(other *service) bool {
+		isOther := func(d workload.Dependency) bool { return d.Name == schema.WorkloadName(other.key) }
+		return slices.ContainsFunc(s.spec.DependsOn, isOther) && !j.couldUpdate(other)
+	}
+	return !s.isBroken && j.couldServe(s) && !slices.ContainsFunc(j.services, holdsItUp)
+}
+
+func (j *judge) conclude() Verdict {
+	isAtRest := j.awaitRest()
+	if err := errors.Join(j.Failure, j.err); err != nil {
+		return Verdict{Err: err}
+	}
+
+	problems := j.findProblems()
+	if len(j.events) <= 2 {
+		problems = append(problems, j.findLongDowntimes()...)
+	}
+
+	v := j.weigh(problems)
+	v.IsSplit = j.checkTogether() != nil
+	for _, r := range j.records {
+		v.Downtime = max(v.Downtime, r.downtime)
+	}
+
+	if !isAtRest {
+		v.Err = errors.Join(v.Err, errors.New("the cluster does not come to rest"))
+	}
+	if len(j.events) == 1 {
+		v.Err = errors.Join(v.Err, j.checkTogether())
+	}
+	return v
+}
+
+// weigh turns problems into errors, unless they are known limitations.
+func (j *judge) weigh(problems []problem) (v Verdict) {
+	for _, p := range problems {
+		if limitation := j.findException(p); limitation != "" {
+			v.Exception = limitation
+		} else {
+			v.Err = errors.Join(v.Err, errors.New(p.service.name+" "+p.text))
+		}
+	}
+	return v
+}
+
+// awaitRest runs the cluster until all is well and stays so, or until the deadline. It reports whether the cells are at rest.
+func (j *judge) awaitRest() bool {
+	for deadline := j.Now() + restWithin; j.Now() < deadline && j.Run(time.Second) == nil; {
+		v, wait := j.weigh(j.findProblems()), restAfter
+		if v.Exception != "" {
+			wait = costSecondBadHost // the cells may yet react, and then need no exception
+		}
+		if v.Err == nil && j.Now()-j.activeUntil >= wait {
+			break
+		}
+	}
+
+	return j.Now()-j.activeUntil >= restAfter
+}
+
+// findProblems verifies that each service which could serve does, with the right version and on a host that is not drained.
+func (j *judge) findProblems() (problems []problem) {
+	for _, s := range j.services {
+		if s.spec.Job || !j.couldServe(s) {
+			continue
+		}
+
+		server, revision := j.serverOf(s)
+		switch r := j.records[s]; {
+		case server == nil || r == nil:
+			problems = append(problems, problem{s, down, "stays down"})
+		case !slices.Contains(s.revisions[r.lastGood:], revision):
+			problems = append(problems, problem{s, outdated, "has gone back beyond its last good version"})
+		case server.isDrained:
+			problems = append(problems, problem{s, undrained, "stays on a drained host"})
+		case j.couldUpdate(s) && revision != s.spec.InstanceDigest():
+			problems = append(problems, problem{s, outdated, "stays on an old version"})
+		}
+	}
+
+	return problems
+}
+
+// checkTogether verifies that the project is on one host. A service that crashes on a host leaves that host alone.
+func (j *judge) checkTogether() error {
+	if slices.ContainsFunc(j.hosts, func(h *host) bool { return h.has("crash-db", "crash-web") }) {
+		return nil
+	}
+
+	home, _ := j.serverOf(j.service("db"))
+	for _, s := range j.services {
+		if server, _ := j.serverOf(s); home != nil && server != nil && server != home {
+			return fmt.Errorf("the project is split: db is on %s, and %s on %s", j.roleOf(home), s.name, j.roleOf(server))
+		}
+	}
+	return nil
+}
+
+func (j *judge) findLongDowntimes() (problems []problem) {
+	for _, s := range j.services {
+		if r := j.records[s]; r != nil && r.downtime > j.budget(s) {
+			problems = append(problems, problem{s, down, fmt.Sprintf("was down for %v, want at most %v", r.downtime, j.budget(s))})
+		}
+	}
+	return problems
+}
+
+// budget returns the downtime that all events together may cause a service.
+func (j *judge) budget(s *service) (total time.Duration) {
+	ownTime := stopTime + startTime
+	if s.needsDatabase() {
+		ownTime += startTime // it starts after the database
+	}
+
+	var badHost Role
+	for _, e := range j.events {
+		cost := verbs[e.Verb].cost
+		switch {
+		case cost != costBadHost:
+		case e.For > 0:
+			cost = costFault // the host recovers by itself
+		case badHost != "" && badHost != e.Host:
+			cost = costSecondBadHost
+		default:
+			badHost = e.Host
+		}
+		total += ownTime + cost
+	}
+
+	return total
+}

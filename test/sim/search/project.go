@@ -1,0 +1,76 @@
+package search
+
+import (
+	"embed"
+	"fmt"
+	"strings"
+
+	"colloid.net/cli/compose"
+	"colloid.net/internal/workload"
+)
+
+//go:embed testdata/*.yaml
+var files embed.FS
+
+var projects = []string{"shop", "blog"}
+
+// spareName is the service that each file has, but only the event add-service applies.
+const spareName = "search"
+
+// service is a service or a job of the project, as the operator has last applied it.
+type service struct {
+	name      string // in the Compose file
+	key       string
+	image     string // in the Compose file
+	spec      *workload.Spec
+	revisions []uint64 // the instance digests that were applied, oldest first
+	isBroken  bool     // spec has a program that crashes on every host
+}
+
+// loadProject converts a Compose file as `colloid apply` does. Dependencies come first.
+func loadProject(project string) (services []*service, spare *service, err error) {
+	text, err := files.ReadFile("testdata/" + project + ".yaml")
+	if err != nil {
+		return nil, nil, err
+	}
+
+	p, err := compose.Open(compose.Options{Files: []string{"-"}, Input: text, SelfContained: true})
+	if err != nil {
+		return nil, nil, err
+	}
+
+	blocks, _, err := p.Convert(nil)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	for _, block := range blocks {
+		s := &service{name: strings.TrimPrefix(block.Name, project+"-"), key: block.Key(), image: block.Spec.Image, spec: block.Spec}
+		if s.hasVolumes() {
+			s.spec.Replication = workload.ReplicationSync
+		}
+
+		if s.name == spareName {
+			spare = s
+		} else {
+			services = append(services, s)
+		}
+	}
+
+	return services, spare, nil
+}
+
+func (s *service) hasVolumes() bool { return len(s.spec.Volumes) > 0 }
+
+// needsDatabase reports whether the program exits while the database is away.
+func (s *service) needsDatabase() bool { return strings.Contains(s.image, "/bin/needs") }
+
+func (s *service) setVersion(version int, isBroken bool) {
+	image := s.image
+	if isBroken {
+		image = "programs.example/bin/crashes-" + s.name
+	}
+
+	s.spec.Image = fmt.Sprintf("%s:%d", image, version)
+	s.isBroken = isBroken
+}
