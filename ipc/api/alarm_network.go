@@ -98,6 +98,10 @@ var (
 		"An edge cannot get a TLS certificate for a domain name.",
 		"Fix the cause that the alarm names. Often the DNS record is wrong, or a firewall blocks port 80 or 443.")
 
+	AlarmRouteErrors = defineAlarm("route-errors",
+		"Nearly all requests for a site have got server errors in the last minute.",
+		"Read the project's logs. If a release has caused the errors, roll the project back.")
+
 	AlarmRouteFailing = defineAlarm("route-failing",
 		"A site has returned server errors, or no response, for a minute.",
 		"Read the project's logs, or roll the project back. If that page is meant to fail, choose another page with `probe=`.")

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -22,6 +24,8 @@ const (
 	// probeClient is the dummy address of RFC 7600. Applications give privileges to visitors from loopback addresses.
 	probeClient  = "192.0.0.8:0"
 	probeBodyMax = 1 << 20
+	// redirectsMax limits the redirects that a probe follows. A longer chain is no failure: a loop may only need a cookie.
+	redirectsMax = 5
 )
 
 // prober finds out what the visitors of a route get. It requests a page only when there is a reason to doubt it, and
@@ -148,19 +152,37 @@ func (e *endpoint) isReady() bool {
 	return e.desired.State == api.EndpointRouting
 }
 
-// requestPage requests a path from an instance as a visitor would. It returns why that has failed, or "".
+// requestPage requests a path from an instance as a visitor would, and follows the redirects that stay within the route. It
+// returns why that has failed, or "".
 func (r *route) requestPage(ctx context.Context, e *endpoint, path string) (failure string) {
-	limit := min(e.timing.slow, e.timeout)
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, e.probeTimeout())
+	defer cancel()
+
+	var visited []string
+	for path != "" && len(visited) <= redirectsMax && !slices.Contains(visited, path) {
+		visited = append(visited, path)
+		path, failure = r.requestOnce(ctx, e, path)
+	}
+	return failure
+}
+
+func (e *endpoint) probeTimeout() time.Duration { return min(e.timing.slow, e.timeout) }
+
+// requestOnce returns the path within the route to which a request is redirected, or why it has failed, or neither.
+func (r *route) requestOnce(ctx context.Context, e *endpoint, path string) (next, failure string) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	visit, err := r.newProbe(ctx, path)
 	if err != nil {
-		return err.Error()
+		return "", err.Error()
 	}
 	if failure := r.probeAuth(visit); failure != "" {
-		return failure
+		return "", failure
 	}
+
+	// The query of a redirect can hold a token, and can differ each time.
+	path, _, _ = strings.Cut(path, "?")
 
 	request := visit.Clone(ctx)
 	r.rewrite(&httputil.ProxyRequest{In: visit, Out: request})
@@ -170,13 +192,13 @@ func (r *route) requestPage(ctx context.Context, e *endpoint, path string) (fail
 	response, err := e.http1.RoundTrip(request)
 	switch {
 	case errors.Is(err, errDial) || e.address == "":
-		return "the edge cannot connect to " + e.workload
+		return "", "the edge cannot connect to " + e.workload
 	case isTimeout(err):
-		return fmt.Sprintf("GET %s gets no response within %v", path, limit)
+		return "", fmt.Sprintf("GET %s gets no response within %v", path, e.probeTimeout())
 	case err != nil && e.speaksHTTP2():
-		return "" // as gRPC servers do, which reject HTTP/1
+		return "", "" // as gRPC servers do, which reject HTTP/1
 	case err != nil:
-		return fmt.Sprintf("GET %s gets no valid HTTP response", path)
+		return "", fmt.Sprintf("GET %s gets no valid HTTP response", path)
 	}
 
 	// Closing the connection in the middle of a page would put an error into the server's log.
@@ -187,9 +209,23 @@ func (r *route) requestPage(ctx context.Context, e *endpoint, path string) (fail
 	// 501 says that the server works, but does not serve GET.
 	status := response.StatusCode
 	if status < http.StatusInternalServerError || status == http.StatusNotImplemented {
+		return r.redirectOf(visit, response), ""
+	}
+	return "", strings.TrimSpace(fmt.Sprintf("GET %s returns %d %s", path, status, http.StatusText(status)))
+}
+
+// redirectOf returns the path and query to which a response sends a visitor, or "" unless this route serves that address.
+func (r *route) redirectOf(visit *http.Request, response *http.Response) string {
+	target, err := visit.URL.Parse(response.Header.Get("Location"))
+	if err != nil || response.StatusCode/100 != 3 || !strings.EqualFold(target.Host, visit.URL.Host) {
 		return ""
 	}
-	return strings.TrimSpace(fmt.Sprintf("GET %s returns %d %s", path, status, http.StatusText(status)))
+
+	isHTTP := target.Scheme == "http" || target.Scheme == "https"
+	if !isHTTP || r.proxy.table.Load().find(visit.URL.Host, cmp.Or(target.Path, "/")) != r {
+		return ""
+	}
+	return target.RequestURI()
 }
 
 // newProbe returns the request of a visitor of a path.

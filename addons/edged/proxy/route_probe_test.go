@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -49,6 +50,32 @@ func TestProbeResults(t *testing.T) {
 		route := site("a", ready(address))
 		route.ProbeOrder = api.ProbeOrder{Path: "/", Rollout: 1}
 		e.awaitProbe(t, route, failure)
+	}
+}
+
+func TestProbeFollowsRedirectsWithinItsRoute(t *testing.T) {
+	t.Parallel()
+	const failure = "GET /app/login returns 500 Internal Server Error"
+	for location, want := range map[string]string{
+		"/app/login?token=1":  failure,
+		"login":               failure,
+		"https://a/app/login": failure,
+		"https://b/app/login": "",
+		"/login":              "",
+		"/app/":               "",
+		"deeper/":             "",
+	} {
+		route := site("a", ready(backend(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Location", location)
+			if strings.HasSuffix(r.URL.Path, "/") {
+				w.WriteHeader(http.StatusFound)
+			} else {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		})))
+		route.Path = "/app"
+		route.ProbeOrder = api.ProbeOrder{Path: "/app/", Rollout: 1}
+		startEdge(t).awaitProbe(t, route, want)
 	}
 }
 

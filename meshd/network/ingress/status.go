@@ -157,11 +157,15 @@ func (c *Controller) Status(status *api.Status) {
 		}
 	}
 
+	routes, refused := c.routes()
+	for _, route := range routes {
+		c.checkErrors(route, raise)
+	}
+
 	// The remaining alarms come from the store, so they concern the whole cluster.
 	first := len(status.Alarms)
 	defer func() { api.MarkClusterWide(status.Alarms[first:]) }()
 
-	routes, refused := c.routes()
 	ingress := &api.Ingress{Edges: []api.Edge{}, Routes: []api.Route{}}
 	up := c.describeEdges(ingress, raise)
 	reporting := c.reportingEdges()

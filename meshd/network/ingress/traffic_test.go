@@ -40,3 +40,34 @@ func TestTrafficIsCountedByProjectAndInterval(t *testing.T) {
 	report(50, 5, 0)
 	expect("after the clock was set back")
 }
+
+func TestAWarningSaysThatNearlyAllVisitsFail(t *testing.T) {
+	for name, test := range map[string]struct {
+		intervals  int
+		ok, failed uint64 // in each
+		age        time.Duration
+		want       bool
+	}{
+		"nearly all":     {intervals: 6, ok: 1, failed: 20, want: true},
+		"half":           {intervals: 6, ok: 10, failed: 10},
+		"few visits":     {intervals: 3, failed: 1},
+		"a short outage": {intervals: 1, failed: 100},
+		"long ago":       {intervals: 6, failed: 20, age: 2 * time.Minute},
+	} {
+		c := newCell(t)
+		c.probe("")
+
+		var report api.RouteReport
+		for i := test.intervals; i > 0; i-- {
+			report.Responses[1] += test.ok
+			report.Responses[4] += test.failed
+			at := c.ingress.host.Wall().Add(-test.age - time.Duration(i)*api.TrafficInterval)
+			c.ingress.traffic.record(at, []api.Route{{Host: "example.com"}}, &api.EdgeReport{Routes: map[string]api.RouteReport{"example.com": report}})
+		}
+
+		if got := c.status().HasAlarm(api.AlarmRouteErrors); got != test.want {
+			t.Errorf("%s: got %t, want %t", name, got, test.want)
+		}
+		c.expectProbe(api.ProbeOK, true)
+	}
+}
