@@ -7,6 +7,46 @@ import (
 	"colloid.net/ipc/api"
 )
 
+// AlarmGroup is an alarm and those that it has caused. It has the severity of its worst member.
+type AlarmGroup struct {
+	api.Alarm
+	Consequences []api.Alarm
+}
+
+// GroupAlarms is like CondenseAlarms, but puts consequences below their cause. One whose cause is missing stands alone.
+func GroupAlarms(alarms []api.Alarm) (groups []AlarmGroup) {
+	hasCause := map[string]bool{}
+	for _, alarm := range alarms {
+		hasCause[alarm.Group] = hasCause[alarm.Group] || !alarm.Consequence
+	}
+
+	var causes []api.Alarm
+	consequences := map[string][]api.Alarm{}
+	for _, alarm := range alarms {
+		if alarm.Consequence && hasCause[alarm.Group] {
+			consequences[alarm.Group] = append(consequences[alarm.Group], alarm)
+		} else {
+			causes = append(causes, alarm)
+		}
+	}
+
+	for _, condensed := range CondenseAlarms(causes) {
+		g := AlarmGroup{Alarm: condensed}
+		for group := range strings.FieldsSeq(condensed.Group) {
+			g.Consequences = append(g.Consequences, consequences[group]...)
+		}
+
+		g.Consequences = CondenseAlarms(g.Consequences)
+		if len(g.Consequences) > 0 && g.Consequences[0].Severity.Rank() > g.Severity.Rank() {
+			g.Severity = g.Consequences[0].Severity
+		}
+		groups = append(groups, g)
+	}
+
+	slices.SortStableFunc(groups, func(a, b AlarmGroup) int { return b.Severity.Rank() - a.Severity.Rank() })
+	return groups
+}
+
 // CondenseAlarms returns alarms as a command prints them, the most urgent first.
 //
 // One fault of a host raises the same alarm for each of its volumes. Volumes with the same problem are therefore listed in
@@ -43,14 +83,15 @@ func CondenseAlarms(alarms []api.Alarm) []api.Alarm {
 	return condensed
 }
 
-// condenseGroup returns one alarm for each different text among alarms that have the same remedy.
+// condenseGroup returns one alarm for each different text among alarms that have the same remedy. Its Group lists
+// theirs, separated by spaces.
 func condenseGroup(group []api.Alarm) (condensed []api.Alarm) {
 	if len(group) == 1 {
 		return group
 	}
 
 	var texts []string
-	volumes := map[string][]string{}
+	volumes, groups := map[string][]string{}, map[string][]string{}
 	remedy := group[0].Hint
 	for _, alarm := range group {
 		text, _ := volumeProblem(alarm)
@@ -58,6 +99,7 @@ func condenseGroup(group []api.Alarm) (condensed []api.Alarm) {
 			texts = append(texts, text)
 		}
 		volumes[text] = append(volumes[text], alarm.Volume)
+		groups[text] = append(groups[text], alarm.Group)
 
 		if alarm.Hint != remedy {
 			remedy = remedyForAnyVolume(alarm)
@@ -72,6 +114,7 @@ func condenseGroup(group []api.Alarm) (condensed []api.Alarm) {
 
 		alarm := group[0].Code.New(group[0].Severity, noun+strings.Join(volumes[text], ", ")+": "+text, "")
 		alarm.Volume = volumes[text][0]
+		alarm.Group = strings.Join(groups[text], " ")
 		condensed = append(condensed, alarm)
 	}
 

@@ -40,3 +40,30 @@ func TestAProblemOfSeveralVolumesIsPrintedOnce(t *testing.T) {
 		t.Errorf("got:\n%swant:\n%s", &got, want)
 	}
 }
+
+func TestConsequencesArePrintedBelowTheirCause(t *testing.T) {
+	in := func(group string, isConsequence bool, alarm api.Alarm) api.Alarm {
+		alarm.Group, alarm.Consequence = group, isConsequence
+		return alarm
+	}
+	status := api.Status{Alarms: []api.Alarm{
+		in("b", true, api.AlarmImageCopies.Warning("few copies", "Check the hosts.")),
+		in("a", true, api.AlarmEdgeDown.Warning("the edge is down", "Start the edge.")),
+		in("a", false, api.AlarmCellDead.Warning("host2 is dead", "Start the host.")),
+		in("a", true, api.AlarmWorkloadUnavailable.Critical("web is down", "Unpin web.")),
+	}}
+
+	const want = `critical  host2 is dead [cell-dead]
+          Start the host.
+          - web is down [workload-unavailable]
+            Unpin web.
+          - the edge is down [edge-down]
+warning   few copies [image-copies]
+          Check the hosts.
+`
+	var got strings.Builder
+	PrintAlarms(&got, &status)
+	if got.String() != want {
+		t.Errorf("got\n%swant\n%s", &got, want)
+	}
+}

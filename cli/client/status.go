@@ -67,12 +67,24 @@ func Readiness(w *api.WorkloadStatus) string {
 	return text + fmt.Sprintf(" (%d in the old version)", old)
 }
 
-// PrintAlarms prints the alarms of a status with their codes and remedies, the most urgent first.
+// PrintAlarms prints the alarms of a status with their codes and remedies, the most urgent first. Consequences follow their
+// cause, and have a remedy of their own only if they are critical.
 func PrintAlarms(w io.Writer, status *api.Status) {
-	for _, alarm := range CondenseAlarms(status.Alarms) {
-		text := fmt.Sprintf("%s [%s]", WithHostNames(status, alarm.Text), alarm.Code)
-		output.PrintWrapped(w, fmt.Sprintf("%-8s  ", output.Printable(string(alarm.Severity))), text)
-		output.PrintWrapped(w, "          ", WithHostNames(status, alarm.Hint))
+	const indent = "          "
+	describe := func(alarm api.Alarm) string {
+		return fmt.Sprintf("%s [%s]", WithHostNames(status, alarm.Text), alarm.Code)
+	}
+
+	for _, group := range GroupAlarms(status.Alarms) {
+		output.PrintWrapped(w, fmt.Sprintf("%-8s  ", output.Printable(string(group.Severity))), describe(group.Alarm))
+		output.PrintWrapped(w, indent, WithHostNames(status, group.Hint))
+
+		for _, alarm := range group.Consequences {
+			output.PrintWrapped(w, indent+"- ", describe(alarm))
+			if alarm.Severity == api.Critical {
+				output.PrintWrapped(w, indent+"  ", WithHostNames(status, alarm.Hint))
+			}
+		}
 	}
 }
 

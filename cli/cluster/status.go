@@ -85,12 +85,22 @@ func (v statusView) read(s *client.Session) (*api.Status, error) {
 	}
 
 	// Whatever an isolated cell shows may be stale.
-	status.Alarms = slices.DeleteFunc(status.Alarms, func(alarm api.Alarm) bool {
-		isSelected := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return alarm.Concerns(w.Key) })
-		return !isSelected && alarm.Code != api.AlarmCellIsolated
-	})
-
+	all := status.Alarms
+	isSelected := func(alarm api.Alarm) bool {
+		concerns := func(w api.WorkloadStatus) bool { return alarm.Concerns(w.Key) }
+		return slices.ContainsFunc(status.Workloads, concerns) || alarm.Code == api.AlarmCellIsolated
+	}
+	status.Alarms = slices.DeleteFunc(slices.Clone(all), func(alarm api.Alarm) bool { return !isSelected(alarm) })
 	status.NeedsHuman = countAlarms(status, api.Critical) > 0
+
+	// Their causes are shown too, but do not change the exit status.
+	for _, cause := range all {
+		follows := func(alarm api.Alarm) bool { return alarm.Consequence && alarm.Group == cause.Group }
+		if !cause.Consequence && !isSelected(cause) && slices.ContainsFunc(status.Alarms, follows) {
+			status.Raise(cause)
+		}
+	}
+
 	for _, w := range status.Workloads {
 		_, isBad := deploy.Tolerance[w.State]
 		status.NeedsHuman = status.NeedsHuman || isBad
@@ -203,7 +213,7 @@ func verdict(status *api.Status) string {
 }
 
 func countAlarms(status *api.Status, severity api.Severity) (count int) {
-	for _, alarm := range client.CondenseAlarms(status.Alarms) {
+	for _, alarm := range client.GroupAlarms(status.Alarms) {
 		if alarm.Severity == severity {
 			count++
 		}

@@ -44,6 +44,13 @@ type Alarm struct {
 	ClusterWide bool `json:"cluster_wide,omitempty"`
 	// Reporter is the ID of the cell that has published the alarm. It is empty for the answering cell's own alarms.
 	Reporter string `json:"reporter,omitempty"`
+
+	// Group has the same value in an alarm and in its consequences. It is empty for an alarm that stands alone.
+	Group string `json:"group,omitempty"`
+	// Consequence marks the members of a group other than its cause.
+	Consequence bool `json:"consequence,omitempty"`
+	// Host is the ID of the one cell on which the problem lies, if that is known. meshd uses it to find the cause.
+	Host string `json:"-"`
 }
 
 // ID returns 16 hexadecimal digits that identify the alarm on every cell, whatever its text and severity.

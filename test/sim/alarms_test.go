@@ -3,7 +3,6 @@ package sim
 import (
 	"encoding/binary"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -209,8 +208,8 @@ func TestAlarms_VolumeOfAStoppedWorkloadMissesADeadReplica(t *testing.T) {
 	w.Node(2).PowerOff()
 	w.pass(30 * time.Second)
 	status := w.status()
-	isNamed := strings.Contains(fmt.Sprint(status.Alarms), "stopped answering. It has a replica of volume db-0")
-	if !isNamed || status.HasAlarm(api.AlarmVolumeDegraded) {
+	isExplained := func(a api.Alarm) bool { return a.Code == api.AlarmVolumeDegraded && a.Consequence }
+	if !slices.ContainsFunc(status.Alarms, isExplained) {
 		t.Errorf("a replica is dead, but the alarms are %v", status.Alarms)
 	}
 }
@@ -257,7 +256,7 @@ func TestAlarms_NoAllClearWhenAVolumeGetsWorse(t *testing.T) {
 		n.PowerOff()
 		s.pass(90 * time.Second)
 	}
-	if hook.count("It has a replica of", false) != 1 || hook.count("is dead", true) != 0 || hook.count("replicas are healthy", true) != 0 {
+	if hook.count("As a result, volume", false) != 1 || hook.count("is dead", true) != 0 || hook.count("replicas are healthy", true) != 0 {
 		t.Errorf("got %+v, want the first warning to stay open", hook.received)
 	}
 

@@ -19,6 +19,7 @@ const slowSync = 3 * time.Second
 // SetDiskFull fills or frees the disk that all daemons of the machine share. meshd cannot write, and runnerd can launch
 // nothing. blockd reports the shortage, but its replicas still store their few bytes.
 func (n *Node) SetDiskFull(isFull bool) {
+	n.world.disturb(n)
 	n.disk.full = isFull
 	n.hasFullDisk = isFull
 
@@ -35,7 +36,10 @@ func (n *Node) SetDiskFull(isFull bool) {
 }
 
 // SetDiskSlow makes blockd report that the machine's disk needs seconds for an fsync.
-func (n *Node) SetDiskSlow(isSlow bool) { n.hasSlowDisk = isSlow }
+func (n *Node) SetDiskSlow(isSlow bool) {
+	n.world.disturb(n)
+	n.hasSlowDisk = isSlow
+}
 
 // describeDisk adds the state of the machine's disk to the status of a replica.
 func (n *Node) describeDisk(status *blockpb.Status) {

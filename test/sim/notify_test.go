@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
@@ -246,5 +247,49 @@ func TestWebhookAgreesWithStatusAfterRandomFaults(t *testing.T) {
 		if needsOperator != (len(hook.open) > 0) {
 			t.Errorf("seed %d: the webhook knows %q, but the alarms are %v", seed+1, hook.open, alarms)
 		}
+	}
+}
+
+func TestOneFaultOfAHostSendsOneNotification(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for _, fault := range []struct {
+		code       api.AlarmCode
+		begin, end func(*Node)
+	}{
+		{api.AlarmCellDead, (*Node).PowerOff, (*Node).Boot},
+		{api.AlarmDiskFull, func(n *Node) { n.SetDiskFull(true) }, func(n *Node) { n.SetDiskFull(false) }},
+	} {
+		s := newSiteWith(t, Options{Seed: 1, Cells: 3, Synchronous: true}, Machine{})
+		s.pass(5 * time.Second)
+		s.hostOf(s.addShop("p")...)
+		hook := startWebhook(s.World)
+		s.pass(15 * time.Second)
+
+		for _, victim := range s.nodes { // one of them is the sender, and one has the project
+			hook.received = nil
+			fault.begin(victim)
+			s.pass(time.Minute)
+			fault.end(victim)
+			s.pass(time.Minute)
+
+			if got := hook.received; len(got) != 2 || got[0].Code != fault.code || !got[1].Cleared {
+				t.Errorf("n%d: got %+v, want %s and its end", victim.Index, got, fault.code)
+			}
+		}
+	}
+}
+
+func TestAConsequenceThatBecomesCriticalIsNotified(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	hook := startWebhook(s.World)
+	host := s.hostOf(s.addService("p", "spread", "web", func(w *workload.Spec) { w.NoFailover = true }))
+	s.pass(15 * time.Second)
+
+	host.PowerOff()
+	s.pass(90 * time.Second)
+	if got := hook.received; len(got) != 2 || got[0].Code != api.AlarmCellDead || got[1].Severity != api.Critical {
+		t.Errorf("got %+v, want the dead host and then the outage", got)
 	}
 }

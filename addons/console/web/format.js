@@ -27,6 +27,17 @@ export const severity = state => ['bad', 'warn', 'unknown', 'busy', 'good', 'idl
 /** Returns the alarms about a workload, or about something that it depends on. */
 export const alarmsOf = w => (store.status.alarms ?? []).filter(a => a.workload === w.key || a.affects?.includes(w.key));
 
+/** Puts alarms below their causes, the most urgent first. A cause gets the severity of its worst consequence. */
+export function groupAlarms(alarms) {
+  const causeOf = a => a.consequence && store.status.alarms.find(b => b.group === a.group && !b.consequence) || a;
+  const byUrgency = (a, b) => severity(a.severity) - severity(b.severity);
+  return [...Map.groupBy(alarms, causeOf)].map(([cause, members]) => ({
+    ...cause,
+    severity: [cause, ...members].sort(byUrgency)[0].severity,
+    consequences: members.filter(a => a !== cause).sort(byUrgency).map(a => a.text),
+  })).sort(byUrgency);
+}
+
 /** Returns a workload's state. One that is up between frequent crashes is unstable, although meshd reports it as ok. */
 export function workloadState(w) {
   if (w.state === 'ok' && w.replicas === 0 || w.state === 'scheduled' && w.stopped) return 'stopped';

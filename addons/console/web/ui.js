@@ -71,8 +71,9 @@ export const card = (title, body, aside) => h('section.card', title && h('header
 export const empty = (symbol, title, text) =>
   h('.empty', icon(symbol), h('h3', title), h('p', text.split('`').map((part, i) => i % 2 ? h('code', part) : part)));
 
-export const notice = (kind, text, hint) =>
-  h('.notice', {class: kind}, icon(kind === 'idle' ? 'info' : 'alert'), h('div', h('div', prose(text)), note(hint)));
+export const notice = (kind, text, hint, details = []) =>
+  h('.notice', {class: kind}, icon(kind === 'idle' ? 'info' : 'alert'), h('div', h('div', prose(text)), note(hint),
+    details.length > 0 && h('ul.note', details.map(detail => h('li', prose(detail))))));
 
 export const facts = pairs =>
   h('dl.facts', Object.entries(pairs).map(([name, value]) => [h('dt', name), h('dd', value)]));

@@ -231,8 +231,7 @@ func (c *confined) filterAlarm(alarm *api.Alarm) bool {
 		return c.hasWorkload(alarm.Workload)
 	}
 
-	// The text of a dead cell's alarm lists its volumes, including those that no workload uses.
-	if len(alarm.Affects) < affected || alarm.Code == api.AlarmCellDead {
+	if len(alarm.Affects) < affected {
 		alarm.Text = fmt.Sprintf("the alarm %s affects %s", alarm.Code, strings.Join(alarm.Affects, ", "))
 		alarm.Hint = "Ask an admin for the details, which may concern other projects."
 		alarm.Volume, alarm.Route, alarm.Item = "", "", ""

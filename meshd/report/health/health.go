@@ -50,6 +50,8 @@ type Controller struct {
 	absences  map[wire.CellID]absence           // of cells that have published alarms
 	announced map[string]api.Alarm              // logged as raised; by ID
 
+	steadySince, criticalSince map[string]clock.Instant // by ID; see Raised
+
 	tracker  *tracker
 	due      clock.Instant
 	sample   sample
@@ -126,6 +128,7 @@ func (c *Controller) Tick() {
 	c.noteAbsences()
 	c.publish()
 	c.announce()
+	c.noteAges()
 }
 
 func (c *Controller) samplePage() {
@@ -139,9 +142,9 @@ func (c *Controller) samplePage() {
 	c.expect(page.Protections)
 }
 
-// Raised returns the steady alarms of the whole cluster by ID. Those of a dead cell stay raised, because nobody has seen
+// steady returns the steady alarms of the whole cluster by ID. Those of a dead cell stay raised, because nobody has seen
 // them clear, unless they are about a workload; see hasLapsed.
-func (c *Controller) Raised() map[string]api.Alarm {
+func (c *Controller) steady() map[string]api.Alarm {
 	raised := map[string]api.Alarm{}
 	for id, s := range c.tracker.sightings {
 		if s.isRaised && s.alarm.ClusterWide {
@@ -161,16 +164,22 @@ func (c *Controller) Raised() map[string]api.Alarm {
 // HasCleared reports whether this cell has observed that a cluster-wide alarm is over.
 func (c *Controller) HasCleared(id string) bool { return c.tracker.hasCleared(id) }
 
-// announce logs the alarms that have begun, changed their severity or ended. An alarm that this cell observes begins
-// at once, but ends only when it stays away, so that one that flaps is logged once.
-func (c *Controller) announce() {
-	current := c.Raised()
+// current returns the alarms that have begun and not ended, by ID. An alarm that this cell observes begins at once, but
+// ends only when it stays away, so that one that flaps is logged once.
+func (c *Controller) current() map[string]api.Alarm {
+	current := c.steady()
 	for id, s := range c.tracker.sightings {
 		if !c.tracker.hasCleared(id) && s.alarm.Severity.Rank() >= current[id].Severity.Rank() {
 			current[id] = s.alarm
 		}
 	}
 
+	return current
+}
+
+// announce logs the alarms that have begun, changed their severity or ended.
+func (c *Controller) announce() {
+	current := c.current()
 	for _, id := range slices.Sorted(maps.Keys(c.announced)) {
 		if _, lasts := current[id]; !lasts {
 			c.host.Log(controller.LevelInfo, "alarm cleared", logFields(c.announced[id])...)

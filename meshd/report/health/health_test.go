@@ -58,15 +58,6 @@ func TestOneCauseGivesOneAlarm(t *testing.T) {
 	}
 }
 
-func TestEdgeOfADeadCellHasNoAlarmOfItsOwn(t *testing.T) {
-	got := withoutSymptoms([]api.Alarm{
-		{Code: api.AlarmCellDead, Cell: "a"}, {Code: api.AlarmEdgeDown, Cell: "a"}, {Code: api.AlarmEdgeDown, Cell: "b"},
-	})
-	if len(got) != 2 || got[1].Cell != "b" {
-		t.Errorf("got %+v", got)
-	}
-}
-
 func TestEveryCodeCanBePublished(t *testing.T) {
 	for _, kind := range api.AlarmKinds() {
 		alarm := kind.Code.Warning(kind.Meaning, kind.Remedy).ForWorkload("spread.web").ForItem("runnerd")

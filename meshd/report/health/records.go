@@ -98,6 +98,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 	}
 
 	r.writer, r.id, r.Reporter = writer, id, writer.String()
+	r.Host = cmp.Or(r.Cell, r.Reporter)
 	if c.published[writer] == nil {
 		c.published[writer] = map[string]record{}
 	}

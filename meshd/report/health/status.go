@@ -22,9 +22,10 @@ func (c *Controller) statusPage(status *api.Status, after string) {
 	}
 
 	status.Alarms = withoutSymptoms(merged(status.Alarms))
-	attributeDegradedVolumes(status)
+	locate(status, c.host.Self().ID.String())
 	if !c.sampling {
 		c.addRemote(status, after)
+		group(status.Alarms)
 	}
 }
 
@@ -73,16 +74,14 @@ func withoutSymptoms(alarms []api.Alarm) []api.Alarm {
 	return slices.DeleteFunc(alarms, func(a api.Alarm) bool { return explained[a.ID()] })
 }
 
-// symptomsOf returns the IDs of the alarms that the given ones stand for, because they name the cause or a worse stage
-// of the same problem.
+// symptomsOf returns the IDs of the alarms that the given ones stand for, because they name a worse stage of the
+// same problem.
 func symptomsOf(alarms []api.Alarm) map[string]bool {
 	symptoms := map[string]bool{}
 	add := func(symptom api.Alarm) { symptoms[symptom.ID()] = true }
 
 	for _, alarm := range alarms {
 		switch alarm.Code {
-		case api.AlarmCellDead:
-			add(api.Alarm{Code: api.AlarmEdgeDown, Cell: alarm.Cell})
 		case api.AlarmWorkloadFailed:
 			add(api.Alarm{Code: api.AlarmWorkloadUnavailable, Workload: alarm.Workload})
 		case api.AlarmVolumeOwnerDown:

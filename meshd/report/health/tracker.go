@@ -57,8 +57,7 @@ func (t *tracker) observe(now clock.Instant, alarms []api.Alarm) {
 	for id, s := range t.sightings {
 		// An alarm that has given way to a worse one is not over, so its time to clear does not begin yet.
 		_, present := sample[id]
-		isExplained := symptoms[id] || isAttributed(s.alarm, alarms)
-		isSuperseded := s.isRaised && !present && isExplained
+		isSuperseded := s.isRaised && !present && symptoms[id]
 		if present != s.present || isSuperseded {
 			s.present = present
 			s.changed = now

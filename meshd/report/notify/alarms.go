@@ -20,6 +20,8 @@ type record struct {
 	severity   api.Severity
 	host       string // empty for an alarm about the cluster
 	text, hint string
+
+	isConsequence bool // the notification about its cause stands for it; not stored
 }
 
 // Limits in bytes that leave most of a value to the text.

@@ -267,7 +267,10 @@ func (c *Controller) allRaised() map[string]record {
 		}
 
 		reporter, _ := wire.DecodeCellID(alarm.Reporter)
-		raised[id] = record{code: alarm.Code, severity: alarm.Severity, host: c.nameOf(reporter), text: alarm.Text, hint: alarm.Hint}
+		raised[id] = record{
+			code: alarm.Code, severity: alarm.Severity, host: c.nameOf(reporter), text: alarm.Text, hint: alarm.Hint,
+			isConsequence: alarm.Consequence,
+		}
 	}
 
 	return raised
@@ -283,7 +286,7 @@ func untold(raised, told map[string]record) (ids []string) {
 	for _, id := range byUrgency(raised) {
 		severity := raised[id].severity
 		isKnown := told[id].severity == severity || told[id].severity == api.Critical
-		if !isKnown && open[severity] < openMax {
+		if !isKnown && !raised[id].isConsequence && open[severity] < openMax {
 			ids = append(ids, id)
 		}
 	}

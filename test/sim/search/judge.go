@@ -42,6 +42,7 @@ type Verdict struct {
 type judge struct {
 	*cluster
 	events  []Event
+	alarms  *alarmWatch // nil unless there is a single event
 	records map[*service]*record
 }
 
@@ -86,6 +87,9 @@ func (c Case) Run(trace func(line string)) Verdict {
 		return Verdict{Err: fmt.Errorf("before the first event: %w", err)}
 	}
 
+	if len(c.Events) == 1 {
+		j.alarms = watchAlarms(cluster, c.Events[0])
+	}
 	for _, e := range c.Events {
 		if err := j.Run(e.Wait); err != nil {
 			return Verdict{Err: err}
@@ -188,6 +192,7 @@ func (j *judge) conclude() Verdict {
 	}
 	if len(j.events) == 1 {
 		v.Err = errors.Join(v.Err, j.checkTogether())
+		v.Err = errors.Join(v.Err, j.alarms.repair())
 	}
 	return v
 }

@@ -33,10 +33,10 @@ function tile(title, page, states) {
 
 export function alarms() {
   const hint = a => a.code === 'state-conflict' ? 'choose a value on the Conflicts page' : a.hint;
-  const all = [...store.status.alarms ?? []].sort((a, b) => f.severity(a.severity) - f.severity(b.severity));
+  const all = f.groupAlarms(store.status.alarms ?? []);
   const {expanded} = store.view;
   return [
-    (expanded ? all : all.slice(0, alarmsShown)).map(a => ui.notice(f.tone(a.severity), a.text, hint(a))),
+    (expanded ? all : all.slice(0, alarmsShown)).map(a => ui.notice(f.tone(a.severity), a.text, hint(a), a.consequences)),
     all.length > alarmsShown && h('button.button', {onclick: () => setView({expanded: !expanded})},
       expanded ? 'Show fewer alarms' : `Show all ${all.length} alarms`),
   ];

@@ -20,13 +20,13 @@ export function project(name, tab = 'summary') {
   if (!p) return ui.card('', ui.empty('projects', 'Project not found', `${name} does not exist, or was deleted.`));
 
   const members = servicesOf(p);
-  const alarms = [...new Set(members.flatMap(f.alarmsOf))];
+  const alarms = f.groupAlarms(new Set(members.flatMap(f.alarmsOf)));
   const addresses = addressesOf(p);
   return [
     ui.heading([name, stateBadge(p)], [p.release && ui.tag(`Release ${p.release}`), addresses.length > 0 && ui.addressList(addresses)],
       actions.forProject(name, members).map(action => actions.button(action))),
     ui.tabs('Project', ['projects', name], tabs.keys(), tab),
-    h('.stack', alarms.map(a => ui.notice(f.tone(a.severity), a.text, a.hint))),
+    h('.stack', alarms.map(a => ui.notice(f.tone(a.severity), a.text, a.hint, a.consequences))),
     (tabs.get(tab) ?? summary)(p),
   ];
 }

@@ -28,7 +28,7 @@ export function workload(key, tab = 'summary') {
       actions.forWorkload(w).map(action => actions.button(action))),
     ui.tabs('Workload', ['workloads', w.key], tabs.keys(), tab),
     h('.stack', w.reason && ui.notice(f.tone(w.state), w.reason),
-      f.alarmsOf(w).map(a => ui.notice(f.tone(a.severity), a.text, a.hint))),
+      f.groupAlarms(f.alarmsOf(w)).map(a => ui.notice(f.tone(a.severity), a.text, a.hint, a.consequences))),
     (tabs.get(tab) ?? summary)(w),
   ];
 }
