@@ -358,6 +358,12 @@ func (s *schedule) progress(own catalog) map[string]api.BackupProgress {
 		all[name] = p
 	}
 
+	for _, e := range own { // newest first
+		for _, v := range e.Volumes {
+			all[v.Name] = api.BackupProgress{Last: all[v.Name].Last, First: v.Time.UTC()}
+		}
+	}
+
 	return all
 }
 

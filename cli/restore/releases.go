@@ -2,6 +2,7 @@ package restore
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -102,5 +103,15 @@ func printReleases(a *client.App, h *deploy.History, format client.OutputFormat,
 			output.OrDash(row.Operator), output.OrDash(row.Commit), data, result, row.Summary)
 	}
 
-	return t.Flush()
+	if err := t.Flush(); err != nil {
+		return err
+	}
+
+	// The last good release is the one to which a rollback returns by default.
+	i := slices.IndexFunc(rows, func(row releaseRow) bool { return !row.Current && row.Outcome == api.ReleaseGood })
+	if i >= 0 && rows[i].Data.IsZero() && len(h.VolumesOf(deploy.SpecsOf(h.Releases[i]))) > 0 {
+		a.Talk("a rollback to release %d cannot bring back its data, because its snapshots were not found\n"+
+			"  To find a backup of that time, run `colloid backups ls`.", rows[i].Number)
+	}
+	return nil
 }

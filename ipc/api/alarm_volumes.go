@@ -78,6 +78,10 @@ var (
 		"Snapshots pause the workload for more than half of the time that the `freeze` setting allows.",
 		"Raise `freeze`, or store the volumes on btrfs or XFS.")
 
+	AlarmVolumeSnapshotAtRisk = defineAlarm("volume-snapshot-at-risk",
+		"The snapshot from before a good release or a restore is filling the disks, and will be deleted to keep the volume writable.",
+		"If you may still need that data, export the snapshot or free some space on the volume's hosts.")
+
 	AlarmVolumeSnapshotDamaged = defineAlarm("volume-snapshot-damaged",
 		"Snapshots of a synchronous volume may have wrong or missing data. Sectors were lost, or a damaged replica was promoted.",
 		"Use a backup if you need earlier data. The alarm clears once those snapshots have expired or you have deleted them.")

@@ -97,6 +97,8 @@ type BackupHost struct {
 // BackupProgress describes the backups of one volume.
 type BackupProgress struct {
 	Last time.Time `json:"last"` // see VolumeStatus.LastBackup
+	// First is the time of the volume's oldest backup that has no known damage, or zero.
+	First time.Time `json:"first,omitzero"`
 }
 
 // BackupTurn answers CodeBackupSync.

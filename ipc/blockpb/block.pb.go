@@ -249,20 +249,22 @@ type Desired struct {
 	Cell          uint64                 `protobuf:"fixed64,4,opt,name=cell,proto3" json:"cell,omitempty"`            // this cell
 	Action        Action                 `protobuf:"varint,5,opt,name=action,proto3,enum=colloid.block.Action" json:"action,omitempty"`
 	Peers         []*Peer                `protobuf:"bytes,6,rep,name=peers,proto3" json:"peers,omitempty"`
-	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                  // the configuration to work towards while this replica leads
-	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                               // try to become the leader, unless one is heard
-	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                     // mount the volume once this replica leads; if unset, unmount it once it is unused
-	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                             // the replica that should lead after the unmount
-	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                    // the most bytes that the volume may take; 0 for no limit
-	Abort         bool                   `protobuf:"varint,12,opt,name=abort,proto3" json:"abort,omitempty"`                                    // with mount unset, end the mount as a power cut would, and kill its workloads
-	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                    // as the leader, begin a scrub unless one has begun at or after this log index
-	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`     // stop the replica as damaged, if its last scrub began at this log index
-	Needed        bool                   `protobuf:"varint,150,opt,name=needed,proto3" json:"needed,omitempty"`                                 // the volume's writes may depend on this replica, so a shutdown of the host waits
-	ExcusePeer    bool                   `protobuf:"varint,13,opt,name=excuse_peer,json=excusePeer,proto3" json:"excuse_peer,omitempty"`        // the other of two voters is about to stop, so a leader goes on without it
-	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                           // the replica that should lead if this host shuts down
-	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`   // leave unsynced data to the kernel's own schedule
-	Keep          uint32                 `protobuf:"varint,100,opt,name=keep,proto3" json:"keep,omitempty"`                                     // the number of recent snapshots to retain; with 0, none expires
-	HistoryHours  uint32                 `protobuf:"varint,101,opt,name=history_hours,json=historyHours,proto3" json:"history_hours,omitempty"` // how far back the snapshots reach
+	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                       // the configuration to work towards while this replica leads
+	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                                    // try to become the leader, unless one is heard
+	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                          // mount the volume once this replica leads; if unset, unmount it once it is unused
+	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                                  // the replica that should lead after the unmount
+	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                         // the most bytes that the volume may take; 0 for no limit
+	Abort         bool                   `protobuf:"varint,12,opt,name=abort,proto3" json:"abort,omitempty"`                                         // with mount unset, end the mount as a power cut would, and kill its workloads
+	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                         // as the leader, begin a scrub unless one has begun at or after this log index
+	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`          // stop the replica as damaged, if its last scrub began at this log index
+	Needed        bool                   `protobuf:"varint,150,opt,name=needed,proto3" json:"needed,omitempty"`                                      // the volume's writes may depend on this replica, so a shutdown of the host waits
+	ExcusePeer    bool                   `protobuf:"varint,13,opt,name=excuse_peer,json=excusePeer,proto3" json:"excuse_peer,omitempty"`             // the other of two voters is about to stop, so a leader goes on without it
+	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                                // the replica that should lead if this host shuts down
+	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`        // leave unsynced data to the kernel's own schedule
+	Keep          uint32                 `protobuf:"varint,100,opt,name=keep,proto3" json:"keep,omitempty"`                                          // the number of recent snapshots to retain; with 0, none expires
+	HistoryHours  uint32                 `protobuf:"varint,101,opt,name=history_hours,json=historyHours,proto3" json:"history_hours,omitempty"`      // how far back the snapshots reach
+	ReleaseGood   bool                   `protobuf:"varint,102,opt,name=release_good,json=releaseGood,proto3" json:"release_good,omitempty"`         // the project's current release has passed its probation
+	BackedUpSince int64                  `protobuf:"varint,103,opt,name=backed_up_since,json=backedUpSince,proto3" json:"backed_up_since,omitempty"` // the time of the volume's oldest intact backup in Unix nanoseconds, or 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -433,6 +435,20 @@ func (x *Desired) GetKeep() uint32 {
 func (x *Desired) GetHistoryHours() uint32 {
 	if x != nil {
 		return x.HistoryHours
+	}
+	return 0
+}
+
+func (x *Desired) GetReleaseGood() bool {
+	if x != nil {
+		return x.ReleaseGood
+	}
+	return false
+}
+
+func (x *Desired) GetBackedUpSince() int64 {
+	if x != nil {
+		return x.BackedUpSince
 	}
 	return 0
 }
@@ -1372,6 +1388,7 @@ type History struct {
 	DamagedCount     uint32                 `protobuf:"varint,5,opt,name=damaged_count,json=damagedCount,proto3" json:"damaged_count,omitempty"`             // the snapshots that are untrusted or may lack blocks
 	Damaged          uint64                 `protobuf:"fixed64,6,opt,name=damaged,proto3" json:"damaged,omitempty"`                                          // the most valuable of those
 	DamagedProtected bool                   `protobuf:"varint,7,opt,name=damaged_protected,json=damagedProtected,proto3" json:"damaged_protected,omitempty"` // that one is protected
+	AtRisk           uint64                 `protobuf:"fixed64,8,opt,name=at_risk,json=atRisk,proto3" json:"at_risk,omitempty"`                              // a superseded snapshot that has used up most of the free space, and will give way; or 0
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1453,6 +1470,13 @@ func (x *History) GetDamagedProtected() bool {
 		return x.DamagedProtected
 	}
 	return false
+}
+
+func (x *History) GetAtRisk() uint64 {
+	if x != nil {
+		return x.AtRisk
+	}
+	return 0
 }
 
 // Laggard is a member that has been behind for a while, although it answers.
@@ -1900,7 +1924,7 @@ const file_block_proto_rawDesc = "" +
 	"\vblock.proto\x12\rcolloid.block\"W\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xde\x04\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xa9\x05\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -1925,7 +1949,9 @@ const file_block_proto_rawDesc = "" +
 	"\tsuccessor\x182 \x01(\x06R\tsuccessor\x12\"\n" +
 	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\x12\x12\n" +
 	"\x04keep\x18d \x01(\rR\x04keep\x12#\n" +
-	"\rhistory_hours\x18e \x01(\rR\fhistoryHours\"h\n" +
+	"\rhistory_hours\x18e \x01(\rR\fhistoryHours\x12!\n" +
+	"\frelease_good\x18f \x01(\bR\vreleaseGood\x12&\n" +
+	"\x0fbacked_up_since\x18g \x01(\x03R\rbackedUpSince\"h\n" +
 	"\x04Peer\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x06R\areplica\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
@@ -2032,7 +2058,7 @@ const file_block_proto_rawDesc = "" +
 	"\vCastingVote\x12\x12\n" +
 	"\x04held\x18\x01 \x01(\bR\x04held\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x1c\n" +
-	"\tprotected\x18\x03 \x01(\bR\tprotected\"\xf1\x01\n" +
+	"\tprotected\x18\x03 \x01(\bR\tprotected\"\x8a\x02\n" +
 	"\aHistory\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\rR\asizeMib\x12#\n" +
 	"\rprotected_mib\x18\x02 \x01(\rR\fprotectedMib\x12\x18\n" +
@@ -2040,7 +2066,8 @@ const file_block_proto_rawDesc = "" +
 	"\x04lost\x18\x04 \x01(\x06H\x00R\x04lost\x88\x01\x01\x12#\n" +
 	"\rdamaged_count\x18\x05 \x01(\rR\fdamagedCount\x12\x18\n" +
 	"\adamaged\x18\x06 \x01(\x06R\adamaged\x12+\n" +
-	"\x11damaged_protected\x18\a \x01(\bR\x10damagedProtectedB\a\n" +
+	"\x11damaged_protected\x18\a \x01(\bR\x10damagedProtected\x12\x17\n" +
+	"\aat_risk\x18\b \x01(\x06R\x06atRiskB\a\n" +
 	"\x05_lost\"Y\n" +
 	"\aLaggard\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\x1f\n" +

@@ -37,6 +37,23 @@ func (c *Controller) IsPrepared(d *Demand, destination wire.CellID) bool {
 	return d == nil || c.workloads.IsPrepared(d.Keys[0], d.slot, destination)
 }
 
+// IsReleaseGood reports whether the current release of each project that uses a group is good.
+func (c *Controller) IsReleaseGood(d *Demand) bool {
+	for _, key := range d.Keys {
+		if !c.workloads.IsReleaseGood(key) {
+			return false
+		}
+	}
+	return true
+}
+
+// Retry ends the backoff of the local instances that use a group.
+func (c *Controller) Retry(d *Demand) {
+	for _, key := range d.Keys {
+		c.workloads.Retry(key)
+	}
+}
+
 // Search is what a driver knows about the cells that could get a copy of a volume.
 type Search struct {
 	Kind Kind

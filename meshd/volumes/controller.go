@@ -59,6 +59,10 @@ type Workloads interface {
 	Candidates(key string, slot uint16) []wire.CellID
 	// IsPrepared reports whether a cell has the images of the local instances that use a replica's volumes.
 	IsPrepared(key string, slot uint16, cell wire.CellID) bool
+	// IsReleaseGood reports whether all workloads of a workload's project have proven their desired revisions.
+	IsReleaseGood(key string) bool
+	// Retry ends the backoff of a workload's local instances.
+	Retry(key string)
 	// VolumeChanged reports that the owner, destination or gate of a volume has changed.
 	VolumeChanged(name string)
 }

@@ -162,14 +162,21 @@ func (g *gaps) enqueueOthers(view *workloadView) {
 // endBackoffs lets the local instances of a project try again at once, because one of its services has returned.
 func (g *gaps) endBackoffs(returned *workloadView) {
 	for _, other := range g.views.members(returned) {
-		for _, l := range other.local {
-			if other != returned && l.exists() && l.actual.Restarts > 0 {
-				l.resetsBackoff = true
-			}
+		if other != returned {
+			other.endBackoffs()
 		}
 	}
 
 	g.enqueueOthers(returned)
+}
+
+// endBackoffs lets the local instances that have exited before try again with the workload's next decision.
+func (v *workloadView) endBackoffs() {
+	for _, l := range v.local {
+		if l.exists() && l.actual.Restarts > 0 {
+			l.resetsBackoff = true
+		}
+	}
 }
 
 // excuse returns until when the gaps of other services excuse the exits of a workload. That time may have passed.

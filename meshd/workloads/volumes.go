@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
 )
 
@@ -42,6 +43,38 @@ func (o *Orchestrator) VolumeChanged(name string) {
 		o.queue.enqueue(view)
 		o.queue.enqueueProject(view)
 	}
+}
+
+// Retry ends the backoff of a workload's local instances, because a likely cause of their exits has gone.
+func (o *Orchestrator) Retry(key string) {
+	if view := o.views.workloads[key]; view != nil {
+		view.endBackoffs()
+		o.queue.enqueue(view)
+	}
+}
+
+// IsReleaseGood reports whether all workloads of a workload's project have proven their desired revisions.
+func (o *Orchestrator) IsReleaseGood(key string) bool {
+	view := o.views.workloads[key]
+	if view == nil {
+		return false
+	}
+	return !o.isUnproven(view) && !slices.ContainsFunc(o.views.members(view), o.isUnproven)
+}
+
+// isUnproven reports whether a workload keeps its release from being good. Stopping a failed update does not make it good.
+func (o *Orchestrator) isUnproven(view *workloadView) bool {
+	switch {
+	case view.spec == nil || view.wanted == nil || view.held || view.frozen || view.restoring != nil:
+		return true
+	case view.wanted.Schedule != "" || view.spec.Run != 0:
+		return false
+	case view.isStopped():
+		return !view.isJob() && o.rollouts.onTrial(view)
+	case view.isJob():
+		return jobOutcome(view) != schema.OutcomeGood
+	}
+	return !o.rollouts.isGood(view)
 }
 
 // Generation changes whenever the results of Workloads, Target or Candidates may have changed.

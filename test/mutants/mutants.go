@@ -199,7 +199,7 @@ var mutants = []mutant{
 	{
 		name:  "thin-starved-follower-never-borrows",
 		file:  "volumed/blockd/replica/space.go",
-		edits: []edit{{"s.IsStarved() && missing <= 0", "false"}},
+		edits: []edit{{"s.IsStarved() && missing <= min(s.request.Pledged, s.reserve)", "false"}},
 		suite: suite{"volumed/blockd/replica", "TestAStarvedFollowerWaits"},
 	},
 	{

@@ -62,7 +62,7 @@ var spaceMutants = []mutant{
 	{
 		name:  "space-retention-ignores-host-policy",
 		file:  "volumed/blockd/retention.go",
-		edits: []edit{{"if p.isUndeletable {", "if false {"}},
+		edits: []edit{{"if p.isUndeletable {\n\t\tsettings", "if false {\n\t\tsettings"}},
 		suite: expiry,
 	},
 	{
@@ -80,7 +80,7 @@ var spaceMutants = []mutant{
 	{
 		name:  "space-loss-is-silent",
 		file:  "volumed/blockd/janitor.go",
-		edits: []edit{{"if s.isProtected {", "if false {"}},
+		edits: []edit{{"if s.isProtected || ", "if "}},
 		suite: suite{"volumed/blockd", "TestTheLossOfAProtectedSnapshot"},
 	},
 	{

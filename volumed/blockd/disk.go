@@ -228,6 +228,7 @@ func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
 	for _, other := range d.volume.daemon.allVolumes() {
 		if evictable := other.evictable.Load(); other != d.volume {
 			space.Reclaimable += evictable
+			space.Superseded += other.superseded.Load()
 			space.HasLargerHistory = space.HasLargerHistory || evictable > 2*own
 		}
 	}

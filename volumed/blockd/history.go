@@ -44,12 +44,13 @@ type history struct {
 	isFull             atomic.Bool  // a write has found the history at its largest size since the last collection
 
 	// The volume's mutex guards the rest.
-	log     *undo.Log // nil until it is open, and constant from then on
-	isLive  bool      // no rollback was left to finish, so the kernel's requests are served
-	problem error     // why it is not live yet
-	isStuck bool      // its intent cannot be carried out, so only another restore helps
-	taken   takenSnapshot
-	waiters int // the operations that wait for space
+	log      *undo.Log // nil until it is open, and constant from then on
+	isLive   bool      // no rollback was left to finish, so the kernel's requests are served
+	problem  error     // why it is not live yet
+	isStuck  bool      // its intent cannot be carried out, so only another restore helps
+	baseline int64     // as the log had it when it was opened; see holder.Report
+	taken    takenSnapshot
+	waiters  int // the operations that wait for space
 }
 
 // driveHistory starts the undo log of a ready device. It reports whether the mount can serve requests. The caller
@@ -151,6 +152,7 @@ func (h *history) open(config undo.Config) error {
 
 	v.do(func() {
 		h.log = log
+		h.baseline = log.State().Baseline
 		h.inheritSnapshot()
 	})
 	return nil

@@ -12,6 +12,7 @@ import (
 	"colloid.net/internal/retention"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/undo"
+	"colloid.net/volumed/holder"
 )
 
 const (
@@ -45,12 +46,33 @@ type preparedSnapshot struct {
 // rank applies the volume's retention to its present snapshots.
 func (h *history) rank() ranking {
 	state, prepared := h.log.State(), h.prepared.Load()
-	return h.mount.volume.retentionPolicy().rank(state, func(s undo.Snapshot) bool {
+	policy := h.mount.volume.retentionPolicy()
+	r := policy.rank(state, func(s undo.Snapshot) bool {
 		isNewest := s.ID == state.Snapshots[len(state.Snapshots)-1].ID
 		isFresh := isNewest && time.Since(time.Unix(0, s.Time)).Abs() < freshTime
 		isPrepared := prepared != nil && prepared.id == s.ID && time.Since(prepared.time) < preparedTime
 		return isFresh || isPrepared || h.log.IsBeingRead(s.ID)
 	})
+
+	policy.supersede(r, h.mount.volume.want.Load(), time.Now(), func(id uint64) bool {
+		i := slices.IndexFunc(state.Snapshots, func(s undo.Snapshot) bool { return s.ID == id })
+		return h.hasOutgrown(state.Snapshots[i])
+	})
+	return r
+}
+
+// hasOutgrown reports whether the volume itself has taken most of the disk space that was used since a superseded snapshot.
+func (h *history) hasOutgrown(s undo.Snapshot) bool {
+	data := h.log.DataSize()
+
+	v := h.mount.volume
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	cost, isMeasured := v.usage.alone[s.ID]
+	takenByVolume := data + cost.Total() - cost.Pinned
+	takenByOthers := s.Potential - v.room.Potential
+	return isMeasured && v.room.isKnown && takenByVolume > max(takenByOthers, v.room.negligible())
 }
 
 // conditions is a volume's state at one instant.
@@ -59,6 +81,7 @@ type conditions struct {
 	room        volumeRoom
 	allocated   int64
 	lostExtents []int64
+	report      holder.Report
 }
 
 func (c *conditions) isShort() bool {
@@ -70,7 +93,7 @@ func (h *history) conditions() *conditions {
 	v.mutex.Lock()
 	defer v.mutex.Unlock()
 
-	c := &conditions{historyUsage: v.usage, lostExtents: v.last.LostExtents}
+	c := &conditions{historyUsage: v.usage, lostExtents: v.last.LostExtents, report: h.mount.report}
 	if v.replica != nil {
 		c.room.Room, c.room.isKnown = v.space.Room()
 		c.allocated = v.space.Allocated()
@@ -172,12 +195,25 @@ func (j *janitor) tidy() {
 		isDone = j.measureErr != nil
 	}
 
+	j.saveBaseline()
+
 	state := j.log.State()
 	j.updateUsage(func(u *historyUsage) {
 		u.state = state
 		u.policy = policy
 		u.isUntidy = !isDone || len(j.garbage) > 0
 	})
+}
+
+// saveBaseline stores the holder's baseline in the volume, so that no later mount gets a second allowance.
+func (j *janitor) saveBaseline() {
+	report := j.conditions().report
+	if !report.Mounted || report.Baseline == j.log.State().Baseline {
+		return
+	}
+	if err := j.log.SetBaseline(report.Baseline); err != nil && !endsMount(err) {
+		ratelog.Warn("cannot record the shortage of disk space yet", "volume", j.mount.volume.group, "error", err)
+	}
 }
 
 // refresh measures the history if it has changed, and reports whether the volume's usage is up to date.
@@ -224,7 +260,7 @@ func (j *janitor) evict(snapshots ranking) {
 	for _, s := range snapshots {
 		var loss undo.Loss
 		level := slog.LevelInfo
-		if s.isProtected {
+		if s.isProtected || (s.isSuperseded && !s.isBackedUp) {
 			loss = undo.Loss{Time: time.Now().UnixNano(), Snapshot: s.id}
 			level = slog.LevelError
 		}
@@ -236,7 +272,7 @@ func (j *janitor) evict(snapshots ranking) {
 		}
 
 		slog.Log(j.ctx, level, "deleted a snapshot to free disk space", "volume", j.mount.volume.group,
-			"snapshot", fmt.Sprintf("%016x", s.id), "taken", s.Time, "protected", s.isProtected)
+			"snapshot", fmt.Sprintf("%016x", s.id), "taken", s.Time, "protected", s.isProtected, "superseded", s.isSuperseded)
 		signal(j.garbage)
 	}
 }

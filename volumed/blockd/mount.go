@@ -273,6 +273,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 		order.Discard = nextDiscard(status.LostExtents)
 		if m.driveHistory(&status.State) {
 			order.Goal = v.goal(want, status)
+			order.Room.Baseline = m.history.baseline
 		}
 	}
 

@@ -75,23 +75,23 @@ func (r restorer) rollBack(target uint64, u holder.Undo) error {
 		return err
 	}
 
-	intent := undo.Intent{Target: target, Result: resultOf(u)}
+	intent := undo.Intent{Target: target, Result: r.resultOf(u)}
 	return r.changeIntent(func() error {
 		switch {
 		case u.Discard:
 			return r.log.BeginRollback(intent, nil)
 		case u.Snapshot != nil:
-			return r.log.BeginRollback(intent, new(newSnapshot(*u.Snapshot)))
+			return r.log.BeginRollback(intent, new(r.newSnapshot(*u.Snapshot)))
 		}
 		return r.log.Revert(intent)
 	})
 }
 
-func resultOf(u holder.Undo) *undo.Snapshot {
+func (r restorer) resultOf(u holder.Undo) *undo.Snapshot {
 	if u.Result == nil {
 		return nil
 	}
-	return new(newSnapshot(*u.Result))
+	return new(r.newSnapshot(*u.Result))
 }
 
 // changeIntent records an intent, and returns once the device can be used under it.
@@ -121,9 +121,9 @@ func (r restorer) beginImport(size int64, u holder.Undo) error {
 	// Even if nobody wants to keep the old data, an interruption must have a state to return to.
 	var old *undo.Snapshot
 	if u.Snapshot != nil {
-		old = new(newSnapshot(*u.Snapshot))
+		old = new(r.newSnapshot(*u.Snapshot))
 	} else if !u.Discard {
-		old = new(newSnapshot(holder.Snapshot{Reason: volumepb.ReasonScheduled}))
+		old = new(r.newSnapshot(holder.Snapshot{Reason: volumepb.ReasonScheduled}))
 	}
 
 	if err := r.changeIntent(func() error { return r.log.BeginImport(r.mountID, old) }); err != nil {
@@ -185,7 +185,7 @@ func (r restorer) commit(u holder.Undo) error {
 	}
 
 	target := r.log.State().Intent.Target
-	if err := r.log.CommitImport(r.mountID, resultOf(u)); err != nil {
+	if err := r.log.CommitImport(r.mountID, r.resultOf(u)); err != nil {
 		return err
 	}
 

@@ -195,7 +195,7 @@ func TestTheNextMountSnapshotsTheResultOfAnInterruptedRestore(t *testing.T) {
 	result := holder.Snapshot{Reason: volumepb.ReasonAfterRestore, Label: "7"}
 	for name, restore := range map[string]func(o *soleOwner, target uint64) error{
 		"a rollback has begun": func(o *soleOwner, target uint64) error {
-			return o.history.log.Revert(undo.Intent{Target: target, Result: new(newSnapshot(result))})
+			return o.history.log.Revert(undo.Intent{Target: target, Result: new(o.history.newSnapshot(result))})
 		},
 		"a rollback has ended": func(o *soleOwner, target uint64) error {
 			return o.detach().RollBack(target, holder.Undo{Result: &result})

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/internal/retention"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/blockpb"
 	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
@@ -14,6 +15,8 @@ import (
 const (
 	// backupClaimTime is how long a backup destination keeps a snapshot that has a successor. It covers a missed daily backup.
 	backupClaimTime = 49 * time.Hour
+	// supersededAge is how long a release or a restore can be undone at any cost, unless a backup predates it.
+	supersededAge = 24 * time.Hour
 	// slotsFreeMin is how many more snapshots a volume can always take before one has to be deleted.
 	slotsFreeMin = 8
 
@@ -46,10 +49,17 @@ type rankedSnapshot struct {
 	isInUse     bool // a reader, a backup destination or a restore needs it
 	isProtected bool // it gives way only to its own volume's writes
 	isTarget    bool // of the intent, so it cannot be deleted
+
+	// These are set only for the class Protected; see supersede.
+	isSuperseded bool // a good release has followed, and it is old or backed up
+	isBackedUp   bool // it is superseded, and an intact backup predates it
 }
 
 // isSpare reports whether a snapshot gives way as soon as any disk is short of space.
 func (s rankedSnapshot) isSpare() bool { return !s.isInUse && !s.isProtected }
+
+// isYielding reports whether a superseded snapshot has lost its protection.
+func (s rankedSnapshot) isYielding() bool { return s.isSuperseded && !s.isProtected }
 
 // ranking has the snapshots of a volume, newest first.
 type ranking []rankedSnapshot
@@ -85,6 +95,29 @@ func (p retentionPolicy) rank(state undo.State, isInUse func(undo.Snapshot) bool
 		s.isBudgeted = byCount[i] == retention.Expired && s.isSpare() && p.Keep > 0
 	}
 	return r
+}
+
+// supersede marks the snapshots from before a release or a restore that are no longer worth a full disk. A service that replaces
+// its data would otherwise need space for two copies, for a week after each update. want may be nil.
+//
+// Such a snapshot loses its protection only if hasOutgrown holds, so that a neighbour still cannot push it out.
+func (p retentionPolicy) supersede(r ranking, want *blockpb.Desired, now time.Time, hasOutgrown func(id uint64) bool) {
+	if p.isUndeletable {
+		return
+	}
+
+	hasGoodSuccessor := want.GetReleaseGood()
+	for i := range r {
+		s := &r[i]
+		mayYield := s.class == retention.Protected && s.Kind != retention.Manual && !s.isTarget
+		if mayYield && hasGoodSuccessor {
+			s.isBackedUp = want.GetBackedUpSince() != 0 && want.GetBackedUpSince() <= s.Time.UnixNano()
+			s.isSuperseded = s.isBackedUp || now.Sub(s.Time) >= supersededAge
+			s.isProtected = !s.isSuperseded || !hasOutgrown(s.id)
+		}
+
+		hasGoodSuccessor = hasGoodSuccessor || (s.Kind == retention.BeforeRelease && s.IsGood)
+	}
 }
 
 func (r ranking) snapshots() (snapshots []retention.Snapshot) {
@@ -136,8 +169,10 @@ func (r ranking) inOrderOfEviction() ranking {
 	const inUse = retention.Protected
 	value := func(s rankedSnapshot) retention.Class {
 		switch {
-		case s.class == retention.Protected:
+		case s.isYielding():
 			return inUse + 1
+		case s.class == retention.Protected:
+			return inUse + 2
 		case s.isInUse:
 			return inUse
 		}
@@ -153,7 +188,7 @@ func (r ranking) inOrderOfEviction() ranking {
 // forWaitingWrites returns the next snapshots to delete once writes have waited for space for some time.
 func (r ranking) forWaitingWrites(waited time.Duration) ranking {
 	order := r.inOrderOfEviction()
-	spare := order.where(rankedSnapshot.isSpare)
+	spare := order.where(func(s rankedSnapshot) bool { return s.isSpare() && !s.isYielding() })
 	switch {
 	case len(spare) > 0:
 		return spare[:(len(spare)+1)/2] // one at a time would stall the workload for too long
@@ -168,11 +203,14 @@ func (u *historyUsage) surplus(room volumeRoom, allocated int64) ranking {
 	isCrowded := allocated > room.Crowded && u.spare() > room.negligible()
 	isCritical := allocated > room.Critical && u.evictable() > room.negligible()
 	order := u.ranking.inOrderOfEviction().where(func(s rankedSnapshot) bool { return !s.isProtected })
+	spare := order.where(rankedSnapshot.isSpare)
 
 	switch {
 	case len(order) == 0:
 		return nil
-	case room.isKnown && (isCrowded || isCritical):
+	case room.isKnown && isCrowded && len(spare) > 0:
+		return spare[:1]
+	case room.isKnown && isCritical:
 		return order[:1]
 	case u.all.Records-u.unbudgeted.Records > max(budgetMin, budgetFactor*u.dataMax):
 		return u.ranking.densest(func(s rankedSnapshot) bool { return s.isBudgeted })

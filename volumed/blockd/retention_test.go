@@ -183,3 +183,44 @@ func TestTheLossOfAProtectedSnapshotIsReportedUntilAnotherIsTaken(t *testing.T) 
 	o.takeFor(volumepb.ReasonManual)
 	o.await("its end", func() bool { return o.volume.status.Load().GetHistory().GetLost() == 0 })
 }
+
+func TestWhichProtectedSnapshotsYieldToTheirOwnVolume(t *testing.T) {
+	const day = 24 * time.Hour
+	good, backedUp := &blockpb.Desired{ReleaseGood: true}, &blockpb.Desired{ReleaseGood: true, BackedUpSince: 1}
+
+	for name, test := range map[string]struct {
+		want                       *blockpb.Desired
+		now                        time.Duration
+		isNeighbour, isUndeletable bool
+		yielding                   []uint64
+	}{
+		"young":                  {want: good, now: day},
+		"a day old":              {want: good, now: 2 * day, yielding: []uint64{3, 2}},
+		"a backup predates them": {want: backedUp, now: day, yielding: []uint64{3, 2}},
+		"a later backup":         {want: &blockpb.Desired{ReleaseGood: true, BackedUpSince: int64(day)}, now: day},
+		"an unproven release":    {want: &blockpb.Desired{BackedUpSince: 1}, now: 2 * day, yielding: []uint64{2}},
+		"a neighbour has grown":  {want: backedUp, now: 2 * day, isNeighbour: true},
+		"host policy":            {want: backedUp, now: 2 * day, isUndeletable: true},
+	} {
+		policy := retentionPolicy{usualRetention.Policy, test.isUndeletable}
+		r := policy.rankHourly(undo.Snapshot{Reason: volumepb.ReasonManual}, undo.Snapshot{Reason: volumepb.ReasonBeforeRestore},
+			undo.Snapshot{Reason: volumepb.ReasonBeforeRelease, IsGood: true})
+
+		policy.supersede(r, test.want, time.Unix(0, int64(test.now)), func(uint64) bool { return !test.isNeighbour })
+		if got := r.where(rankedSnapshot.isSpare).ids(); !slices.Equal(got, test.yielding) {
+			t.Errorf("%s: the snapshots %v yield, want %v", name, got, test.yielding)
+		}
+	}
+}
+
+func TestASupersededSnapshotIsMissedOnlyWithoutABackup(t *testing.T) {
+	o := newSoleOwner(t)
+	for _, isBackedUp := range []bool{true, false} {
+		o.fill("a")
+		s := rankedSnapshot{id: o.takeFor(volumepb.ReasonBeforeRelease), isSuperseded: true, isBackedUp: isBackedUp}
+		(&janitor{history: o.history}).evict(ranking{s})
+		if loss := o.history.log.State().Loss; (loss.Snapshot == s.id) == isBackedUp {
+			t.Errorf("backed up: %t; the loss is %+v", isBackedUp, loss)
+		}
+	}
+}

@@ -94,13 +94,18 @@ func (v *volume) listSnapshots() (holder.Listing, error) {
 }
 
 // newSnapshot gives a snapshot its ID and its time. Whoever knows the ID can ask for a copy of the data, so it is hard to guess.
-func newSnapshot(s holder.Snapshot) undo.Snapshot {
+func (h *history) newSnapshot(s holder.Snapshot) undo.Snapshot {
 	var random [8]byte
 	rand.Read(random[:])
+
+	v := h.mount.volume
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
 
 	return undo.Snapshot{
 		ID: binary.BigEndian.Uint64(random[:]) | 1, Time: time.Now().UnixNano(), Reason: s.Reason,
 		Label: s.Label, Release: s.Release, IsGood: s.IsGood, Round: s.Round, Bytes: s.Bytes, Files: s.Files,
+		Potential: v.room.Potential,
 	}
 }
 
@@ -132,7 +137,7 @@ func (h *history) take(wanted holder.Snapshot) (holder.Snapshot, error) {
 		return describeSnapshot(snapshots[existing]), historyDevice{h.mount}.Flush()
 	}
 
-	added := newSnapshot(wanted)
+	added := h.newSnapshot(wanted)
 	if err := h.log.Take(added); err != nil {
 		return holder.Snapshot{}, err
 	}

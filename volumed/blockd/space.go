@@ -19,6 +19,8 @@ const (
 	firstSizeMax = 256 << 30
 	// formatRoom is the room that a new file system needs, unless its device is smaller.
 	formatRoom = 48 << 20
+	// allowanceMin is the least holder.Room.Allowance. It lets a small database commit.
+	allowanceMin = 2 << 20
 
 	// A mount whose writes wait for space for so long is aborted. Its writers could not be killed, and no file be deleted.
 	noSpaceTimeout = time.Minute
@@ -73,11 +75,19 @@ func (v *volume) holderRoom() holder.Room {
 	capacity := max(0, v.room.Capacity-protected)
 
 	// ext4 takes the blocks of deleted files for free, even where a snapshot needs them and no trim can tell.
-	if protected > v.room.negligible() && allocated-v.usage.evictable() > v.room.Critical {
+	isExhausted := allocated-v.usage.evictable() > v.room.Exhausted
+	if protected > v.room.negligible() && isExhausted {
 		capacity = 0
 	}
 
-	return holder.Room{Capacity: wholeMiB(capacity), Allocated: wholeMiB(max(0, allocated-v.usage.size)), Quota: v.room.quota}
+	room := holder.Room{
+		Capacity: wholeMiB(capacity), Allocated: wholeMiB(max(0, allocated-v.usage.size)), Quota: v.room.quota,
+		Retained: v.usage.valued.Discarded, IsMeasured: v.usage.isMeasured,
+	}
+	if !isExhausted && v.room.Blocked == 0 {
+		room.Allowance = max(v.room.negligible(), allowanceMin)
+	}
+	return room
 }
 
 // lacksRoomToFormat reports whether the volume has no file system yet, and the hosts have no room for one.
@@ -128,6 +138,9 @@ func (v *volume) describeSpace(s *replica.Status, status *blockpb.Status) {
 	}
 
 	status.History = v.usage.describe()
+	if status.History != nil {
+		status.History.AtRisk = v.usage.atRisk(v.room, allocated)
+	}
 	status.Tidying = s.State.Formatted && v.needsTidying()
 
 	forData := v.holderRoom()

@@ -41,10 +41,15 @@ type measurement struct {
 
 	// Each of these selections includes the next. needed has the snapshots that are not spare.
 	all, unbudgeted, needed, protected undo.Cost
+
+	valued  undo.Cost            // the protected snapshots and all superseded ones
+	lasting undo.Cost            // the protected ones that are not superseded
+	alone   map[uint64]undo.Cost // each superseded one, by ID
 }
 
 func (m *measurement) evictable() int64 { return m.all.Total() - m.protected.Total() }
 func (m *measurement) spare() int64     { return m.all.Total() - m.needed.Total() }
+func (m *measurement) yielding() int64  { return m.valued.Total() - m.protected.Total() }
 
 // measure updates the volume's usage.
 func (h *history) measure() error {
@@ -54,15 +59,30 @@ func (h *history) measure() error {
 	r := h.rank()
 	unbudgeted := r.where(func(s rankedSnapshot) bool { return !s.isBudgeted })
 	needed := r.where(func(s rankedSnapshot) bool { return !s.isSpare() })
-	usage, err := h.log.Measure(r.has, unbudgeted.has, needed.has, r.protected().has)
+	valued := r.where(func(s rankedSnapshot) bool { return s.isProtected || s.isSuperseded })
+	lasting := valued.where(func(s rankedSnapshot) bool { return !s.isSuperseded })
+	selections := []func(uint64) bool{r.has, unbudgeted.has, needed.has, r.protected().has, valued.has, lasting.has}
+
+	superseded := r.where(func(s rankedSnapshot) bool { return s.isSuperseded })
+	for _, s := range superseded {
+		selections = append(selections, ranking{s}.has)
+	}
+
+	usage, err := h.log.Measure(selections...)
 	if err != nil {
 		return err
+	}
+
+	alone := map[uint64]undo.Cost{}
+	for i, cost := range usage.Costs[len(selections)-len(superseded):] {
+		alone[superseded[i].id] = cost
 	}
 
 	h.updateUsage(func(u *historyUsage) {
 		u.measurement = measurement{
 			isMeasured: true, ranking: r, size: usage.Size, dataMax: usage.DataMax, frees: usage.Frees,
 			all: usage.Costs[0], unbudgeted: usage.Costs[1], needed: usage.Costs[2], protected: usage.Costs[3],
+			valued: usage.Costs[4], lasting: usage.Costs[5], alone: alone,
 		}
 	})
 	signal(h.mount.volume.wake)
@@ -118,16 +138,21 @@ func (v *volume) maintainUsage(status *replica.Status) {
 	if evictable <= v.room.negligible() || time.Since(v.usage.failed) < tidyRetry {
 		evictable = 0
 	}
-	v.space.SetEvictable(evictable)
+
+	superseded := v.usage.protected.Total() - v.usage.lasting.Total()
+	v.space.SetHistory(replica.HistorySpace{Size: v.usage.size, Evictable: evictable, Superseded: superseded})
 }
 
 // shareEvictable lets the host's other volumes count this one's snapshots as free space. The caller holds the mutex.
 func (v *volume) shareEvictable(status *replica.Status) {
-	var evictable int64
+	var evictable, superseded int64
 	if status.HasLeader {
 		evictable = v.space.Evictable()
+		superseded = v.space.Superseded()
 	}
+
 	v.evictable.Store(evictable)
+	v.superseded.Store(superseded)
 }
 
 // needsTidying reports whether the volume should be mounted even if nothing uses it, because only a mount can change the history.
@@ -147,6 +172,16 @@ func (v *volume) needsTidying() bool {
 	policy := v.retentionPolicy()
 	hasNewSettings := policy != u.policy && policy.Keep > 0
 	return hasNewSettings || len(u.surplus(v.room, allocated)) > 0
+}
+
+// atRisk returns the yielding snapshot that goes first, once those take more space than is left beside them. Otherwise it is 0.
+func (u *historyUsage) atRisk(room volumeRoom, allocated int64) uint64 {
+	left := room.Crowded - (allocated - u.size + u.valued.Total())
+	yielding := u.ranking.where(rankedSnapshot.isYielding)
+	if len(yielding) == 0 || u.yielding() <= max(left, room.negligible()) {
+		return 0
+	}
+	return yielding[len(yielding)-1].id
 }
 
 // describe returns nil while the history is unknown.
@@ -185,8 +220,9 @@ func (v *volume) listingOf(snapshots []undo.Snapshot) holder.Listing {
 	v.mutex.Lock()
 	defer v.mutex.Unlock()
 
+	yielding := v.usage.ranking.where(rankedSnapshot.isYielding)
 	for i, s := range listing.Snapshots {
-		listing.Snapshots[i].IsProtected = protected.has(s.ID)
+		listing.Snapshots[i].IsProtected = protected.has(s.ID) && !yielding.has(s.ID)
 		if bytes, isKnown := v.usage.frees[s.ID]; isKnown {
 			listing.Snapshots[i].Frees = &bytes
 		}
@@ -195,9 +231,10 @@ func (v *volume) listingOf(snapshots []undo.Snapshot) holder.Listing {
 		return listing
 	}
 
-	staying := v.space.Allocated() - v.usage.spare()
+	// A restore begins an unproven release, so the yielding snapshots may be protected again by the time that it writes.
+	staying := v.space.Allocated() - max(0, v.usage.spare()-v.usage.yielding())
 	listing.Free = max(0, v.room.Capacity-staying, min(undoSpaceMin, v.room.Critical-staying))
-	if kept := v.usage.protected; kept.Pinned > 0 {
+	if kept := v.usage.valued; kept.Pinned > 0 {
 		listing.FreeWithoutUndo = max(listing.Free, v.room.Capacity-kept.Pinned-kept.Records)
 	}
 	return listing

@@ -49,6 +49,7 @@ type volume struct {
 	status           atomic.Pointer[blockpb.Status]  // nil until the first attempt to open the replica
 	isResting        atomic.Bool                     // Daemon.beat has taken over from its ticks
 	evictable        atomic.Int64                    // see replica.Space.Evictable; 0 without a leader
+	superseded       atomic.Int64                    // see replica.Space.Superseded
 
 	// These belong to the goroutine in run.
 	files    *replicaFiles

@@ -55,6 +55,8 @@ type Report struct {
 	Used        int64
 	Available   int64
 	IsShort     bool // little is available, because the hosts have no room
+	// Baseline is how many bytes the volume held when its hosts ran short of space, or 0 if they are not short.
+	Baseline int64
 	// The shares of the file system's blocks and inodes that are in use.
 	BlocksPercent, InodesPercent uint32
 	FileSystem                   FileSystem
@@ -93,6 +95,15 @@ type Room struct {
 	Capacity  int64 // what the hosts could store of the device
 	Allocated int64 // what they store of it now
 	Quota     int64 // the operator's limit, or 0
+
+	// Allowance is how much more than its baseline the volume may hold, whatever the capacity. A database needs a little space
+	// for each commit, and must not fail because other files have taken the disks below their floor.
+	Allowance int64
+	// Baseline is the Report.Baseline of the previous mount.
+	Baseline int64
+	// Retained is the deleted data in protected snapshots, which counts as held. It is valid only with IsMeasured.
+	Retained   int64
+	IsMeasured bool
 }
 
 // Range is a part of a device, in bytes.

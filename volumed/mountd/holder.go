@@ -242,7 +242,7 @@ func (k *keeper) obey() {
 		k.lease = time.Now().Add(remaining)
 	}
 	if k.order.Goal == holder.Mount {
-		k.limiter.room = k.order.Room
+		k.limiter.setRoom(k.order.Room)
 	}
 	k.closing = k.order.Goal == holder.Unmount || !k.deadline.IsZero() || k.running == "unmount"
 }

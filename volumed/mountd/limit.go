@@ -1,6 +1,7 @@
 package mountd
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -25,6 +26,35 @@ type limiter struct {
 	room     holder.Room
 	reserved uint64 // the blocks that are withheld
 	failure  error
+
+	hasRoom  bool  // blockd has sent one
+	baseline int64 // see holder.Report
+}
+
+func (l *limiter) setRoom(room holder.Room) {
+	if !l.hasRoom {
+		l.baseline = room.Baseline
+	}
+
+	l.hasRoom = true
+	l.room = room
+}
+
+// capacity returns how many bytes a file system may take that now takes used. It notes the beginning and the end of a shortage.
+func (l *limiter) capacity(used int64) int64 {
+	room := l.room
+	baseline := cmp.Or(l.baseline, used+room.Retained)
+	if room.Capacity-used > room.Allowance {
+		baseline = 0
+	}
+	if room.IsMeasured {
+		l.baseline = baseline
+	}
+
+	if baseline == 0 || room.Allowance == 0 {
+		return room.Capacity
+	}
+	return max(room.Capacity, baseline+room.Allowance-room.Retained)
 }
 
 // journalSize returns the bytes of the journal of a new file system.
@@ -37,11 +67,16 @@ func ext4Setting(loop, name string) string {
 	return filepath.Join("/sys/fs/ext4", filepath.Base(loop), name)
 }
 
+// overheadOf returns the disk space that a file system takes besides its used blocks.
+func overheadOf(fs *unix.Statfs_t, size int64) int64 {
+	return journalSize(size) + int64(fs.Files-fs.Ffree)*inodeSize&^(1<<20-1)
+}
+
 // reservedBlocks returns how many blocks of a file system on a device of size bytes must stay unused, and whether the
 // hosts are the reason. It does not depend on the used blocks, so a fast writer cannot get ahead of it.
 func reservedBlocks(fs *unix.Statfs_t, size int64, room holder.Room) (blocks uint64, isForHosts bool) {
 	total := int64(fs.Blocks)
-	overhead := journalSize(size) + int64(fs.Files-fs.Ffree)*inodeSize&^(1<<20-1)
+	overhead := overheadOf(fs, size)
 	reserveFor := func(bytes int64) int64 { return min(total, total-(max(0, bytes)-overhead)/blockSize) }
 
 	least := min(total/50, 4096) // what ext4 keeps for its own metadata by default
@@ -56,7 +91,12 @@ func reservedBlocks(fs *unix.Statfs_t, size int64, room holder.Room) (blocks uin
 // limit applies the room to the mounted file system, and updates fs.
 func (k *keeper) limit(fs *unix.Statfs_t) {
 	l := &k.limiter
-	blocks, isForHosts := reservedBlocks(fs, k.report.Size, l.room)
+	used := int64(fs.Blocks-fs.Bfree)*blockSize + overheadOf(fs, k.report.Size)
+	room := l.room
+	room.Capacity = l.capacity(used)
+	k.report.Baseline = l.baseline
+
+	blocks, isForHosts := reservedBlocks(fs, k.report.Size, room)
 	if blocks != l.reserved || l.failure != nil {
 		if k.report.Problem == holder.Describe(l.failure) {
 			k.report.Problem = ""
@@ -72,5 +112,5 @@ func (k *keeper) limit(fs *unix.Statfs_t) {
 
 	k.access.withheld.Store(blocks)
 	fs.Bavail = fs.Bfree - min(blocks, fs.Bfree)
-	k.report.IsShort = isForHosts && fs.Bavail*blockSize < shortRoom
+	k.report.IsShort = isForHosts && l.room.Capacity-used < shortRoom
 }

@@ -45,3 +45,34 @@ func TestAFailureToGrowEndsWhenTheSizeIsTakenBack(t *testing.T) {
 		}
 	}
 }
+
+func TestAShortageLeavesOneAllowance(t *testing.T) {
+	var l limiter
+	for _, step := range []struct {
+		name       string
+		isNewMount bool
+		room       holder.Room
+		used, want int64
+	}{
+		{"ample space", true, holder.Room{Capacity: 900, Allowance: 10}, 50, 900},
+		{"other files fill the disks", false, holder.Room{Allowance: 10}, 100, 110},
+		{"the allowance is used up", false, holder.Room{Allowance: 10}, 110, 110},
+		{"a new mount", true, holder.Room{Allowance: 10}, 110, 110},
+		{"a snapshot keeps a deleted file", false, holder.Room{Allowance: 10, Retained: 30}, 80, 80},
+		{"below half of the floor", false, holder.Room{}, 110, 0},
+		{"above it again", false, holder.Room{Allowance: 10}, 110, 110},
+		{"the shortage ends", false, holder.Room{Capacity: 900, Allowance: 10}, 110, 900},
+		{"another shortage", false, holder.Room{Allowance: 10}, 200, 210},
+	} {
+		step.room.IsMeasured = true
+		if step.isNewMount {
+			step.room.Baseline = l.baseline
+			l = limiter{}
+		}
+
+		l.setRoom(step.room)
+		if got := l.capacity(step.used); got != step.want {
+			t.Errorf("%s: the capacity is %d, want %d", step.name, got, step.want)
+		}
+	}
+}

@@ -71,6 +71,8 @@ func New(config Config) *Assembly {
 
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 
+	backupReports := backups.New(a.Cell.Host(), a.Bodies)
+	config.SyncVolumes.BackedUpSince = backupReports.BackedUpSince
 	config.SyncVolumes.Network = a.Network
 	a.Volumes = volumes.New(a.Cell.Host(), a.Orchestrator)
 	a.SnapshotVolumes = snapshot.New(a.Cell.Host(), a.Volumes, config.Volumes)
@@ -94,7 +96,7 @@ func New(config Config) *Assembly {
 	a.Cell.Register(a.Network.Registration())
 	a.Observer = observer.New(a.Cell.Host(), config.Outbox)
 	a.Cell.Register(a.Observer.Registration())
-	a.Cell.Register(backups.New(a.Cell.Host(), a.Bodies).Registration())
+	a.Cell.Register(backupReports.Registration())
 	a.registerReleases(config.Images)
 	a.Cell.Register(labels.New(a.Cell.Host()).Registration())
 	a.Events = events.New(a.Cell.Host(), config.Events, edges.Sites)

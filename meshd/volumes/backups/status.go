@@ -32,9 +32,7 @@ func (c *Controller) Status(status *api.Status) {
 		status.Alarms = append(status.Alarms, c.hostAlarms(cell, h)...)
 		for i := range status.Volumes {
 			v := &status.Volumes[i]
-			var progress api.BackupProgress
-			err := json.Unmarshal([]byte(c.records[cell][volumePrefix+v.Name]), &progress)
-			if err == nil && progress.Last.After(v.LastBackup) {
+			if progress := c.progressOf(cell, v.Name); progress.Last.After(v.LastBackup) {
 				v.LastBackup = progress.Last
 				v.BackupSeconds = max(h.EverySeconds, limitOf(v))
 			}
@@ -56,6 +54,36 @@ func (c *Controller) Status(status *api.Status) {
 	if len(overdue) == 0 || len(stale) < len(status.Volumes) {
 		status.Alarms = append(status.Alarms, stale...)
 	}
+}
+
+// progressOf returns what a cell reports about the backups of a volume, or the zero value.
+func (c *Controller) progressOf(cell wire.CellID, volume string) (progress api.BackupProgress) {
+	if json.Unmarshal([]byte(c.records[cell][volumePrefix+volume]), &progress) != nil {
+		return api.BackupProgress{}
+	}
+	return progress
+}
+
+// BackedUpSince returns the time of a volume's oldest backup, or zero if its backups cannot be relied on. That is so while any
+// host reports damage, and once they have ceased for days.
+func (c *Controller) BackedUpSince(volume string) (since time.Time) {
+	const ageMax = 49 * time.Hour // covers a missed daily backup
+
+	for cell, records := range c.records {
+		if member, isKnown := c.host.Member(cell); !isKnown || member.State == schema.Gone {
+			continue
+		}
+		if records[damageSubject] != "" {
+			return time.Time{}
+		}
+
+		progress := c.progressOf(cell, volume)
+		isCurrent := !progress.First.IsZero() && c.host.Wall().Sub(progress.Last) < ageMax
+		if isCurrent && (since.IsZero() || progress.First.Before(since)) {
+			since = progress.First
+		}
+	}
+	return since
 }
 
 // A volume's backup is stale once it is older than both staleIntervals intervals and staleMin.

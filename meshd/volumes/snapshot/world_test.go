@@ -189,6 +189,9 @@ func (c *testCell) Workloads() iter.Seq2[string, *workload.Spec] {
 	return maps.All(map[string]*workload.Spec{"stateful.db": c.spec})
 }
 
+func (*testCell) IsReleaseGood(string) bool { return true }
+func (*testCell) Retry(string)              {}
+
 func (c *testCell) IsPrepared(string, uint16, wire.CellID) bool { return true }
 
 func (c *testCell) Candidates(string, uint16) (cells []wire.CellID) {

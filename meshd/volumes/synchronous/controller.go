@@ -55,6 +55,8 @@ type Config struct {
 	// History sends volumed a command, and reports whether it could. Without it, volumes have no snapshots.
 	History func(*volumepb.History) bool
 	Network Network
+	// BackedUpSince returns the time of a volume's oldest intact backup, or zero. It may be nil.
+	BackedUpSince func(volume string) time.Time
 }
 
 // Driver is the driver of synchronous volumes on one cell.

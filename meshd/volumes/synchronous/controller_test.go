@@ -43,6 +43,7 @@ type cell struct {
 	target  wire.CellID
 	command *blockpb.Desired
 	saves   int
+	retries int
 
 	parent     *volumes.Controller
 	snapshots  volumestest.Other
@@ -81,6 +82,9 @@ func (c *cell) Value(name string) ([]byte, bool)   { return c.values[name], len(
 func (c *cell) Workloads() iter.Seq2[string, *workload.Spec] {
 	return maps.All(map[string]*workload.Spec{testKey: c.spec})
 }
+
+func (*cell) IsReleaseGood(string) bool { return true }
+func (c *cell) Retry(string)            { c.retries++ }
 
 func (c *cell) IsPrepared(string, uint16, wire.CellID) bool { return !c.lacksImage }
 

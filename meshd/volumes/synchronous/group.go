@@ -63,6 +63,7 @@ type group struct {
 	sent        *blockpb.Desired
 	published   clock.Instant
 	answered    volumes.Answer
+	usedPercent uint32 // of the local mount's space or inodes, at the last step
 	distances   distances
 	chosen      clock.Instant // since when this cell is the one to create the volume, or 0
 	creating    uint64        // the ID of the volume that this cell is creating
@@ -298,6 +299,8 @@ func (g *group) step() {
 		g.command(g.desiredAlone)
 	}
 
+	g.retryOnceSpaceReturns()
+
 	a := volumes.AnswerOf(g)
 	hasNewDistances := g.distances.hasChanged()
 	if a != g.answered || hasNewDistances {
@@ -400,7 +403,7 @@ func (g *group) desired() *blockpb.Desired {
 		}
 		d.Mount = g.shouldMount()
 		d.Quota = g.quota()
-		d.Keep, d.HistoryHours = g.retention()
+		g.commandRetention(d)
 		d.NoWriteBack = g.demand != nil && !g.demand.WritesBack
 	}
 

@@ -11,16 +11,29 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-// retention returns the settings by which snapshots expire. They are 0 if not even a stopped workload uses the volume.
-func (g *group) retention() (keep, hours uint32) {
+// commandRetention tells blockd which snapshots to keep. None expires if not even a stopped workload uses the volume.
+func (g *group) commandRetention(command *blockpb.Desired) {
 	d := g.demand
 	if d == nil {
 		d = g.volumes.Declared(g.name)
 	}
 	if len(d.Keys) == 0 {
-		return 0, 0
+		return
 	}
-	return cmp.Or(d.Keep, workload.VolumeKeepDefault), cmp.Or(d.HistoryHours, workload.VolumeHistoryDefault)
+
+	command.Keep = cmp.Or(d.Keep, workload.VolumeKeepDefault)
+	command.HistoryHours = cmp.Or(d.HistoryHours, workload.VolumeHistoryDefault)
+	if g.local.GetHistory().GetSizeMib() == 0 {
+		return // only an owner with snapshots needs the rest
+	}
+
+	command.ReleaseGood = g.volumes.IsReleaseGood(d)
+	if g.config.BackedUpSince == nil {
+		return
+	}
+	if since := g.config.BackedUpSince(g.name); !since.IsZero() {
+		command.BackedUpSince = since.UnixNano()
+	}
 }
 
 // snapshots returns what the owner has last said about the snapshots, or nil.
@@ -43,16 +56,23 @@ func (t triage) protectedHint() string {
 		h.ProtectedMib, cmdline.Format("colloid volumes rm-snapshot %s %s", t.name, snapshotName(h.Largest)))
 }
 
-// reportSnapshots raises the alarms for lost and damaged snapshots.
+// reportSnapshots raises the alarms for endangered, lost and damaged snapshots.
 func (r reporter) reportSnapshots() {
 	h := r.triage.snapshots()
 	if h == nil {
 		return
 	}
 
+	if h.AtRisk != 0 {
+		r.raise(api.AlarmVolumeSnapshotAtRisk.Warning(
+			fmt.Sprintf("the snapshot %s, from before an update or a restore, will be deleted when the disks run short of space",
+				snapshotName(h.AtRisk)),
+			fmt.Sprintf("If you may still need its data, free some space on the volume's hosts, or run `%s`.",
+				cmdline.Format("colloid volumes export %s old.tar --snapshot %s", r.name, snapshotName(h.AtRisk)))))
+	}
+
 	if h.Lost != nil {
-		text := fmt.Sprintf("the protected snapshot %s was deleted with all older snapshots, "+
-			"because writes had no disk space", snapshotName(*h.Lost))
+		text := fmt.Sprintf("the protected snapshot %s was deleted, because the volume needed its disk space", snapshotName(*h.Lost))
 		remedy := "Free some space on the volume's hosts"
 		if *h.Lost == 0 {
 			text = "all snapshots were lost, because their list was damaged on every replica"

@@ -34,6 +34,17 @@ func fullness(percent uint32) api.Severity {
 	return ""
 }
 
+// retryOnceSpaceReturns ends the backoff of the services that may have crashed because the volume was full.
+func (g *group) retryOnceSpaceReturns() {
+	before := g.usedPercent
+	g.usedPercent = max(g.local.GetBlocksPercent(), g.local.GetInodesPercent())
+
+	hasEased := g.usedPercent < before && fullness(g.usedPercent) != fullness(before)
+	if hasEased && g.demand != nil {
+		g.volumes.Retry(g.demand)
+	}
+}
+
 // reportSpace warns before the volume runs out of space.
 func (r reporter) reportSpace() {
 	s := r.leaderReport().GetStatus()

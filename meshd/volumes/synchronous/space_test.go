@@ -92,6 +92,7 @@ func TestAlarmsNameTheSnapshotsConcerned(t *testing.T) {
 		text     string
 	}{
 		{&blockpb.History{Lost: new(uint64(id))}, api.AlarmVolumeSnapshotLost, api.Critical, name},
+		{&blockpb.History{AtRisk: id}, api.AlarmVolumeSnapshotAtRisk, api.Warning, name},
 		{&blockpb.History{Lost: new(uint64(0))}, api.AlarmVolumeSnapshotLost, api.Critical, "all snapshots"},
 		{&blockpb.History{DamagedCount: 2, Damaged: id}, api.AlarmVolumeSnapshotDamaged, api.Warning, name},
 		{&blockpb.History{DamagedCount: 2, Damaged: id, DamagedProtected: true}, api.AlarmVolumeSnapshotDamaged, api.Critical, name},
@@ -123,5 +124,20 @@ func TestAVolumeKeepsItsSizeUntilANewOwnerHasMountedIt(t *testing.T) {
 	c.parent.Status(&status)
 	if got := status.Volumes[0].Bytes; got != 200<<20 {
 		t.Errorf("the volume has %d bytes", got)
+	}
+}
+
+func TestServicesRetryOnceTheirVolumeHasSpaceAgain(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+
+	for _, step := range []struct{ percent, retries int }{{50, 0}, {40, 0}, {100, 0}, {95, 1}, {94, 1}, {10, 2}} {
+		owner := c.status(1, 1, 1, 2, 3)
+		owner.BlocksPercent = uint32(step.percent)
+		c.c.HelperStatus(owner)
+		c.wait(time.Second)
+		if c.retries != step.retries {
+			t.Fatalf("at %d %%, there have been %d retries, want %d", step.percent, c.retries, step.retries)
+		}
 	}
 }

@@ -41,6 +41,8 @@ type DiskSpace struct {
 	// Reclaimable is what the other volumes' snapshots would add to Room. Margin is how far below 0 Room may fall before all
 	// snapshots but the protected ones must go.
 	Reclaimable, Margin int64
+	// Superseded is the sum of the other volumes' SpaceRequest.Superseded.
+	Superseded int64
 	// HasLargerHistory is set if another volume should give up snapshots before this one.
 	HasLargerHistory bool
 	// Credit is what this replica and Rivals others may still take. It reaches beyond Room, for the writes that a file
@@ -57,13 +59,20 @@ type SpaceRequest struct {
 	IsRescue  bool  // the volume needs the hosts' reserves to be mounted
 	// Evictable is the part of Allocated that the leader would free for lack of space, by deleting snapshots.
 	Evictable int64
+	// Superseded is a further part that it would free, but only for the volume's own writes.
+	Superseded int64
+	// Pledged is what it can free once its writes advance again. It is 0 unless starved members hold them up.
+	Pledged int64
 }
 
+// HistorySpace describes the snapshots of a leader in bytes. Size is that of all; for the rest, see SpaceRequest.
+type HistorySpace struct{ Size, Evictable, Superseded int64 }
+
 // SpaceOffer describes a member's disk. Capacity and Limit are the bytes that its image would have with DiskSpace.Room
-// and DiskSpace.Credit. For Crowded and Critical, see Room.
+// and DiskSpace.Credit. For the rest, see Room.
 //
 // An offer names sizes of the image and not free bytes, so it stays true while the member lags behind the leader.
-type SpaceOffer struct{ Total, Capacity, Limit, Crowded, Critical int64 }
+type SpaceOffer struct{ Total, Capacity, Limit, Crowded, Critical, Exhausted, Potential int64 }
 
 // starvedLimit is the Limit of a starved member, which cannot even overwrite.
 const starvedLimit = -1
@@ -81,13 +90,13 @@ type Space struct {
 	asker     uint64        // the replica that made it
 
 	// The rest belongs to a leader.
-	evictable int64                 // see SpaceRequest
-	offers    map[uint64]SpaceOffer // by member
-	outdated  []uint64              // the members that have made no offer since Refresh
-	admitted  map[int64]uint64      // extents that unapplied writes will allocate, with the number of their batch
-	refused   int64                 // the bytes that a waiting write needs, or 0
-	blocked   time.Duration         // since when writes have waited for space, or 0
-	rescued   time.Duration         // the end of the rescue
+	history  HistorySpace
+	offers   map[uint64]SpaceOffer // by member
+	outdated []uint64              // the members that have made no offer since Refresh
+	admitted map[int64]uint64      // extents that unapplied writes will allocate, with the number of their batch
+	refused  int64                 // the bytes that a waiting write needs, or 0
+	blocked  time.Duration         // since when writes have waited for space, or 0
+	rescued  time.Duration         // the end of the rescue
 }
 
 // NewSpace returns the Space of a replica. It calls wake when a member makes its first offer.
@@ -135,6 +144,10 @@ func (s *Space) answer(to uint64, request SpaceRequest) {
 		s.measuring = false
 		s.reserve = disk.Reserve
 		offer := s.offerFor(disk, occupied)
+		if borrow && !request.IsRescue {
+			offer.Limit = min(offer.Limit, occupied) // this loan is for the log, and not for new writes
+		}
+
 		if s.asker == r.id {
 			s.accept(r.id, offer)
 		} else {
@@ -149,6 +162,7 @@ func (s *Space) offerFor(disk DiskSpace, occupied int64) SpaceOffer {
 	offer := SpaceOffer{
 		Total: disk.Total, Capacity: atFloor + disk.Reclaimable, Limit: occupied + s.shareOf(disk, occupied),
 		Crowded: atFloor, Critical: atFloor + disk.Margin,
+		Exhausted: atFloor + disk.Reclaimable + disk.Margin, Potential: atFloor + disk.Reclaimable + disk.Superseded,
 	}
 
 	if disk.HasLargerHistory {
@@ -160,14 +174,24 @@ func (s *Space) offerFor(disk DiskSpace, occupied int64) SpaceOffer {
 	return offer
 }
 
-// SetEvictable sets what a leader tells its members in SpaceRequest.Evictable.
-func (s *Space) SetEvictable(bytes int64) { s.evictable = bytes }
+// SetHistory sets what a leader tells its members about its snapshots.
+func (s *Space) SetHistory(history HistorySpace) { s.history = history }
 
-// Evictable returns the bytes of this replica's files that the last leader would free for lack of space.
+// Superseded returns the last leader's SpaceRequest.Superseded.
+func (s *Space) Superseded() int64 {
+	return max(0, min(s.request.Superseded, s.replica.store.Occupied()))
+}
+
+// Evictable returns the bytes of this replica's files that the last leader would free for lack of space. That includes
+// those that it has freed already, or the host's other volumes would lose their room until this replica has caught up.
 func (s *Space) Evictable() int64 {
+	if s.asker == 0 {
+		return 0
+	}
+
 	occupied := s.replica.store.Occupied()
 	staying := max(0, s.request.Allocated-s.request.Evictable)
-	return max(0, min(s.request.Evictable, occupied-staying))
+	return max(0, occupied-staying)
 }
 
 // shareOf returns this replica's part of a disk's credit. The shares are equal, so that together they do not exceed it. But
@@ -186,8 +210,9 @@ func (s *Space) shouldBorrow() bool {
 		return missing <= s.reserve
 	}
 
-	// The discards that would end its shortage are in the log behind the entry that it cannot apply.
-	return s.IsStarved() && missing <= 0
+	// The discards that would end its shortage come after the entry that it cannot apply. Either they are in the log already,
+	// or the leader will delete snapshots as soon as the log takes entries again.
+	return s.IsStarved() && missing <= min(s.request.Pledged, s.reserve)
 }
 
 func (s *Space) accept(from uint64, offer SpaceOffer) {
@@ -242,7 +267,13 @@ func (s *Space) Maintain(mayRescue bool) {
 		s.rescued = 0
 	}
 
-	s.ask(SpaceRequest{Allocated: s.Allocated(), IsRescue: s.now() < s.rescued, Evictable: s.evictable})
+	request := SpaceRequest{
+		Allocated: s.Allocated(), IsRescue: s.now() < s.rescued, Evictable: s.history.Evictable, Superseded: s.history.Superseded,
+	}
+	if isStarved {
+		request.Pledged = s.history.Size
+	}
+	s.ask(request)
 }
 
 // shortage returns for how long the volume has been out of space, or 0.
@@ -290,11 +321,13 @@ type memberSpace struct {
 	SpaceOffer
 }
 
-func limitOf(m memberSpace) int64    { return m.Limit }
-func capacityOf(m memberSpace) int64 { return m.Capacity }
-func crowdedOf(m memberSpace) int64  { return m.Crowded }
-func criticalOf(m memberSpace) int64 { return m.Critical }
-func totalOf(m memberSpace) int64    { return m.Total }
+func limitOf(m memberSpace) int64     { return m.Limit }
+func capacityOf(m memberSpace) int64  { return m.Capacity }
+func crowdedOf(m memberSpace) int64   { return m.Crowded }
+func criticalOf(m memberSpace) int64  { return m.Critical }
+func exhaustedOf(m memberSpace) int64 { return m.Exhausted }
+func potentialOf(m memberSpace) int64 { return m.Potential }
+func totalOf(m memberSpace) int64     { return m.Total }
 
 // ranking returns the voters that are up and have made an offer, by descending value, and the size of a majority.
 func (s *Space) ranking(value func(memberSpace) int64) (voters []memberSpace, majority int) {
@@ -406,6 +439,11 @@ type Room struct {
 	// Crowded is the size of the image above which some voter needs the space of automatic snapshots. Above Critical, the
 	// leader or a majority is close to refusing writes.
 	Crowded, Critical int64
+	// Exhausted is what Critical will be once the other volumes have evicted their snapshots.
+	Exhausted int64
+	// Potential is what Capacity would be without the other volumes' superseded snapshots. It may be negative. The volume's own
+	// writes leave it unchanged, so it falls by what others take.
+	Potential int64
 	// Cell is the cell whose disk sets the capacity.
 	Cell uint64
 	// Blocked is how long writes have been waiting for space.
@@ -447,6 +485,11 @@ func (s *Space) Room() (room Room, isKnown bool) {
 	room.Crowded = voters[len(voters)-1].Crowded
 	critical, _ := s.bottleneck(criticalOf)
 	room.Critical = critical.Critical
+
+	exhausted, _ := s.bottleneck(exhaustedOf)
+	room.Exhausted = exhausted.Exhausted
+	potential, _ := s.bottleneck(potentialOf)
+	room.Potential = potential.Potential
 
 	// Deleted data counts as room, but a file system need not reuse its place.
 	if room.Blocked > 0 || s.request.IsRescue {

@@ -359,6 +359,31 @@ func TestTheReserveIsLentOnlyOnceTheWorkloadIsGone(t *testing.T) {
 	s.await(t, "a new mount", func() bool { return len(w.mounts) > 1 && !owner.space.IsStarved() })
 }
 
+// The deletion of a snapshot cannot overtake the writes that the disks have refused.
+func TestTheReserveIsLentAgainstSnapshots(t *testing.T) {
+	s, w := newCalmSite(100, 100, 100)
+	for _, h := range s.hosts {
+		h.fill()
+	}
+
+	owner := w.leader()
+	owner.space.SetHistory(HistorySpace{Size: 2 * simExtentSize})
+	m := owner.mount
+	m.writes = append(m.writes, write{count: 1})
+	if err := m.device.Write(make([]byte, sectorSize), 0); err != nil {
+		t.Fatal(err)
+	}
+
+	s.await(t, "the disk to refuse the write", owner.space.IsStarved)
+	s.await(t, "a loan", func() bool { return !owner.space.IsStarved() })
+	if owner.mount != m {
+		t.Fatal("the mount was aborted")
+	}
+	if admitted := w.writeExtents(); admitted > 1 {
+		t.Errorf("the workload has got %d extents of the reserve", admitted-1)
+	}
+}
+
 func TestACopyFreesSpaceBeforeItTakesAny(t *testing.T) {
 	const half = quietOffset / 2
 	s, w := newCalmSite(100, 100, half/simExtentSize)
@@ -435,7 +460,7 @@ func TestSnapshotsGiveWayToTheSmallestVoter(t *testing.T) {
 	leader := w.leader()
 	small := w.cells[(slices.Index(w.cells[:], leader)+1)%3]
 	small.disk.host.size = simPlenty / 4
-	leader.space.SetEvictable(simExtentSize)
+	leader.space.SetHistory(HistorySpace{Evictable: simExtentSize})
 
 	s.await(t, "the small disk to limit only the snapshots", func() bool {
 		room, _ := leader.space.Room()

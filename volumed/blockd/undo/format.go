@@ -25,6 +25,7 @@ type root struct {
 	Snapshots []entry `json:",omitempty"` // oldest first
 	Intent    Intent  `json:",omitzero"`
 	Loss      Loss    `json:",omitzero"`
+	Baseline  int64   `json:",omitzero"`
 
 	Owed *Snapshot `json:",omitzero"` // see State
 }

@@ -26,6 +26,8 @@ type Snapshot struct {
 	IsGood        bool   `json:",omitzero"`
 	Round         int64  `json:",omitzero"`
 	Bytes, Files  uint64 `json:",omitzero"`
+	// Potential is how many bytes the disks had for the device when the snapshot was taken.
+	Potential int64 `json:",omitzero"`
 	// Destinations identifies the backup destinations that need the snapshot; see Log.Keep.
 	Destinations []uint64 `json:",omitempty"`
 
@@ -60,6 +62,8 @@ type State struct {
 	Snapshots []Snapshot // oldest first
 	Intent    Intent
 	Loss      Loss
+	// Baseline is only stored; see holder.Report.
+	Baseline int64
 	// Owed describes the snapshot that is to be taken of the result of a rollback or an import. The next snapshot resets it to nil.
 	Owed *Snapshot
 	// Epoch increases by one with each Open, and with some other changes.
@@ -75,7 +79,7 @@ type Loss struct {
 // State never waits for the device. The result is durable only after the device's next flush.
 func (l *Log) State() State {
 	current := l.currentRoot()
-	state := State{Intent: current.Intent, Loss: current.Loss, Owed: current.Owed, Epoch: current.Epoch}
+	state := State{Intent: current.Intent, Loss: current.Loss, Baseline: current.Baseline, Owed: current.Owed, Epoch: current.Epoch}
 	for _, e := range current.Snapshots {
 		state.Snapshots = append(state.Snapshots, e.describe())
 	}
@@ -171,6 +175,14 @@ func (l *Log) Evict(id uint64, loss Loss) error {
 func (l *Log) SetLoss(loss Loss) error {
 	return l.update(func(next *root) error {
 		next.Loss = loss
+		return nil
+	})
+}
+
+// SetBaseline durably replaces State.Baseline. It needs no space.
+func (l *Log) SetBaseline(bytes int64) error {
+	return l.update(func(next *root) error {
+		next.Baseline = bytes
 		return nil
 	})
 }

@@ -27,6 +27,13 @@ type Cost struct {
 // Total returns the space beyond that of the present data.
 func (c Cost) Total() int64 { return c.Records + c.Discarded }
 
+// DataSize returns the bytes of the extents that the present data uses. It never waits for the device.
+func (l *Log) DataSize() int64 {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	return l.used.countOutside(nil) * l.layout.ExtentSize
+}
+
 // HistorySize returns the bytes of the packs, and of the extents that only snapshots use. It reads nothing.
 func (l *Log) HistorySize() int64 {
 	l.changing.Lock()
