@@ -38,6 +38,7 @@ const (
 	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM:DISK_SIZE:SEGMENT_BYTES
 	tagMissing     = "missing="
 	tagNeeds       = "needs="       // PROJECT:NAME, where NAME is one of its volumes or missing workloads
+	tagRestored    = "restored="    // see api.Backup.Restored
 	tagDefinitions = "definitions=" // their SHA-256
 	tagImages      = "images="      // an earlier backup that has some of the images
 )
@@ -61,8 +62,9 @@ type link struct {
 	segmentBytes uint64
 
 	// parseCatalog derives these from the whole chain.
-	origin *entry // has its archive or its checkpoint
-	spent  uint64 // the bytes of its differences
+	origin   *entry    // has its archive or its checkpoint
+	spent    uint64    // the bytes of its differences
+	verified time.Time // when a full backup of the volume was last read, or zero
 }
 
 // idSize is the number of random bytes in the ID of an entry.
@@ -86,6 +88,7 @@ type snapshot struct {
 	Paths    []string  `json:"paths"`
 	Hostname string    `json:"hostname"`
 	Tags     []string  `json:"tags"`
+	Original string    `json:"original,omitempty"` // the ID that it had before restic rewrote it
 }
 
 // values returns the rest of each tag that has a prefix.
@@ -128,7 +131,7 @@ func parseVolumeTag(text string) (api.BackupVolume, link) {
 	return v, link{piece: piece(fields[5]), from: fields[6], segmentBytes: min(uint64(number(8)), v.Added)}
 }
 
-// entry is a backup and the snapshots that hold it, or else a manifest or a part of a checkpoint.
+// entry is a backup and the snapshots that hold it, or else a manifest, a part or a list of findings.
 type entry struct {
 	api.Backup
 	links       map[string]link // by volume
@@ -139,6 +142,10 @@ type entry struct {
 	snapshots   map[string]string // IDs by file name
 	interrupted bool              // it is not a finished backup
 	checkpoint  checkpoint        // zero unless it is a manifest
+
+	verdicts   map[string]verdict // by file name
+	findings   []string           // the tags of its findingsFile
+	isDecisive bool               // one of those still stands
 }
 
 func (e *entry) definitionsFile() string {
@@ -178,6 +185,10 @@ func (e *entry) tags() []string {
 		tags = append(tags, tagMissing+name)
 	}
 
+	for _, name := range e.Restored {
+		tags = append(tags, tagRestored+name)
+	}
+
 	for _, need := range e.needs {
 		tags = append(tags, tagNeeds+need)
 	}
@@ -194,6 +205,7 @@ func parseCatalog(listing []byte) (catalog, error) {
 
 	var c catalog
 	entries := map[string]*entry{}
+	originals := map[string]string{}
 	for _, s := range snapshots {
 		ids := s.values(tagBackup)
 		cluster, isOurs := strings.CutPrefix(s.Hostname, hostPrefix)
@@ -209,8 +221,15 @@ func parseCatalog(listing []byte) (catalog, error) {
 		}
 
 		file := strings.TrimPrefix(s.Paths[0], "/")
+		if originals[e.snapshots[file]] != "" && s.Original == "" {
+			continue // a repair has kept the damaged snapshot beside its replacement
+		}
+
+		originals[s.ID] = s.Original
 		e.snapshots[file] = s.ID
 		switch file {
+		case findingsFile:
+			e.findings = s.Tags
 		case manifestFile:
 			e.describeManifest(s)
 		case api.BackupDefinitions, workloadsFile:
@@ -227,6 +246,7 @@ func parseCatalog(listing []byte) (catalog, error) {
 	slices.SortFunc(c, func(a, b *entry) int {
 		return cmp.Or(b.Time.Compare(a.Time), b.Finished.Compare(a.Finished), cmp.Compare(a.ID, b.ID))
 	})
+	c.applyFindings(originals)
 	return c, nil
 }
 
@@ -241,6 +261,7 @@ func (e *entry) describe(last snapshot) {
 	e.Missing = last.values(tagMissing)
 	e.definitions = strings.Join(last.values(tagDefinitions), "")
 	e.images = last.values(tagImages)
+	e.Restored = last.values(tagRestored)
 	e.needs = last.values(tagNeeds)
 	e.Volumes = nil
 	e.links = map[string]link{}

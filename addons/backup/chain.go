@@ -143,48 +143,45 @@ func openFile(ctx context.Context, from storage, e *entry, file string) *fileRea
 	}}
 }
 
-// checkChain rebuilds one chain of the newest backup, and compares it with its hashes. If it is damaged, the volume's next backup
-// begins a new chain.
+// checkChain rebuilds one chain of the newest backup, and compares it with what the volume had.
 func (u *unit) checkChain(ctx context.Context) {
 	var chains []state
 	var known catalog
 	u.update(func(s *schedule, now time.Time) { chains, known = s.chains(now), s.catalog })
-
-	var chosen state
-	var isDamaged bool
-	var err error
-	if len(chains) > 0 {
-		chosen = chains[rand.IntN(len(chains))]
-		u.backUpDuring(ctx, func() { isDamaged, err = u.verify(ctx, known, chosen) })
+	if len(chains) == 0 {
+		return
 	}
-	if isDamaged { // a destination that has gone away is not damaged
-		_, unreachable := u.list(ctx)
-		isDamaged = unreachable == nil
+
+	var isWrong bool
+	var err error
+	chosen := chains[rand.IntN(len(chains))]
+	u.backUpDuring(ctx, func() { isWrong, err = u.compare(ctx, known, chosen) })
+	if ctx.Err() != nil {
+		return
+	}
+
+	u.suspect(err)
+	if isWrong {
+		slog.Error("a backup differs from its volume", "volume", chosen.Name, "id", chosen.in.ID, "error", err)
+		_, err = u.verifyFiles(ctx, nil, nil, wrongTag(chosen.Name, chosen.origin))
 	}
 
 	u.update(func(s *schedule, now time.Time) {
-		switch {
-		case ctx.Err() != nil:
-		case isDamaged:
-			s.memory.ChainChecked = now
-			s.memory.ChainDamage = fmt.Sprintf("volume %s cannot be restored from backup %s: %v", chosen.Name, chosen.in.ID, err)
-			s.distrust(chosen.Name)
-		case err != nil:
+		s.memory.ChainChecked = now
+		if err != nil {
 			slog.Warn("cannot verify a chain", "volume", chosen.Name, "error", err)
 			s.memory.ChainChecked = now.Add(min(0, archiveInterval-s.policy.CheckEvery)) // another is tried within a day
-		default:
-			s.memory.ChainChecked = now
-			s.memory.ChainDamage = ""
 		}
 	})
 }
 
-func (u *unit) verify(ctx context.Context, known catalog, s state) (isDamaged bool, err error) {
+// compare reports whether a chain that can be read leads to other data than its state had.
+func (u *unit) compare(ctx context.Context, known catalog, s state) (isWrong bool, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, maintenanceTimeout, errors.New("the check did not finish in time"))
 	defer cancel()
 
 	if s.DiskSize != 0 {
-		return u.verifyDisk(ctx, known, s)
+		return u.compareDisk(ctx, known, s)
 	}
 
 	pieces, err := known.findChain(s.in.ID, s.Name)
@@ -200,6 +197,7 @@ func (u *unit) verify(ctx context.Context, known catalog, s state) (isDamaged bo
 
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_VERIFY}
 	request.Content, _ = hex.DecodeString(s.Content) // no chain leads to an invalid one
+	unreadable := make(chan error, 1)
 	err = v.exchange(ctx, request, func(conn *volumepb.Conn) error {
 		if err := conn.Send(request); err != nil {
 			return fmt.Errorf("ask volumed to verify the backup: %w", err)
@@ -207,16 +205,21 @@ func (u *unit) verify(ctx context.Context, known catalog, s state) (isDamaged bo
 
 		go func() {
 			last := &volumepb.Reply{Done: true}
-			if err := dumpChain(ctx, u.repository, pieces, s.Name, conn); err != nil {
+			if err := dumpChain(ctx, pacedStorage{u.repository, u.backgroundPace()}, pieces, s.Name, conn); err != nil {
+				unreadable <- err
 				last.Error = fmt.Sprintf("%.500q", err)
 			}
 			_ = conn.Send(last) // Wait reports a broken stream
 		}()
 
 		reply, err := conn.Wait(nil)
-		isDamaged = reply.GetDamaged()
+		if len(unreadable) > 0 {
+			return <-unreadable
+		}
+
+		isWrong = reply.GetDamaged()
 		return err
 	})
 
-	return isDamaged, err
+	return isWrong, err
 }

@@ -28,8 +28,8 @@ const (
 
 var errMismatch = errors.New("the backup differs from the volume's snapshot")
 
-// verifyDisk is like verify for a synchronous volume.
-func (u *unit) verifyDisk(ctx context.Context, known catalog, s state) (isDamaged bool, err error) {
+// compareDisk is like compare for a synchronous volume.
+func (u *unit) compareDisk(ctx context.Context, known catalog, s state) (isWrong bool, err error) {
 	snapshot, _ := hex.DecodeString(s.Content) // volumed does not find an invalid one
 	if len(snapshot) == 0 {
 		return false, errSnapshotGone
@@ -41,8 +41,8 @@ func (u *unit) verifyDisk(ctx context.Context, known catalog, s state) (isDamage
 	}
 	defer d.close()
 
-	err = compareSample(ctx, u.repository, known, s, d)
-	return errors.Is(err, errMismatch) || errors.As(err, new(*pieceError)), err
+	err = compareSample(ctx, pacedStorage{u.repository, u.backgroundPace()}, known, s, d)
+	return errors.Is(err, errMismatch), err
 }
 
 // compareSample rebuilds some segments of a state from its checkpoint and its differences, and compares them with the snapshot from

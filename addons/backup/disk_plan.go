@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"time"
 )
@@ -96,6 +95,7 @@ func (j *job) refresh(ctx context.Context, disks []*capture) (map[*upload]bool, 
 	states := j.catalog.states()
 	for _, c := range disks {
 		c.last = states[c.Name]
+		c.needsBase = j.catalog.needsNewBase(c.Name, j.mustBeFull && !j.isRepeated)
 	}
 	return ended, nil
 }
@@ -112,24 +112,17 @@ func (j *job) collectUploads() map[*upload]bool {
 		}
 
 		delete(j.uploadErrors, name)
-		if u.isBase {
-			delete(j.distrusted, name)
-		}
-		if u.unlisted > 0 {
-			j.damage = fmt.Sprintf("volume %s has not reported some of its changes, so its backups from %s to %s may be wrong; "+
-				"later ones build on a new copy", name, u.previous.checkpoint.based.Format(time.RFC3339), j.Time.Format(time.RFC3339))
-		}
 	}
 	return ended
 }
 
 func (j *job) startUpload(ctx context.Context, c *capture, destination uint64) (u *upload, isNew bool) {
 	work := checkpointer{storage: j.storage, catalog: j.catalog, cluster: j.Cluster, began: j.Time, volume: c.BackupVolume,
-		isBase: j.distrusted[c.Name], partSegments: partSegments}
+		isBase: c.needsBase, pace: j.pace, partSegments: partSegments}
 
 	// While differences protect the volume and no operator waits, its disk and its link are left alone for half of the time.
-	if c.Bytes >= largeVolume && !j.Requested && j.origin(c).in != nil {
-		work.rest = func(worked time.Duration) { sleep(ctx, min(worked, time.Second)) }
+	if c.Bytes >= largeVolume && j.origin(c).in != nil {
+		work.pace = j.backgroundPace
 	}
 
 	// A destination keeps two snapshots apart: that of its last backup, and that of its last checkpoint.
@@ -140,7 +133,7 @@ func (j *job) startUpload(ctx context.Context, c *capture, destination uint64) (
 // After a rescue it trusts none, so all of its segments are compared by their hashes.
 func (j *job) origin(c *capture) state {
 	checkpoint := j.catalog.checkpointState(c.Name)
-	if checkpoint.in == nil || j.distrusted[c.Name] {
+	if checkpoint.in == nil || c.needsBase {
 		return state{}
 	}
 
@@ -163,7 +156,7 @@ func (j *job) origin(c *capture) state {
 // zero value. It is all that a volume gets if its disk is too full to keep a snapshot.
 func (j *job) unusedCheckpoint(c *capture) state {
 	s := j.catalog.checkpointState(c.Name)
-	if s.in == nil || j.distrusted[c.Name] || s.in.Time.Before(j.requestedAt) {
+	if s.in == nil || c.needsBase || s.in.Time.Before(j.requestedAt) {
 		return state{}
 	}
 	if c.last.in != nil && (c.last.origin == s.in || s.Time.Before(c.last.Time)) {

@@ -35,15 +35,20 @@ func loadManifest(ctx context.Context, from storage, e *entry) (m manifest, err 
 	return m, err
 }
 
-// dumpDisk writes the disk image of a volume in a backup as a stream of package blocks.
-func dumpDisk(ctx context.Context, from storage, known catalog, backup *entry, volume string, to io.Writer) error {
+// dumpDisk writes the disk image of a volume in a backup as a stream of package blocks. With salvages, it does
+// without the data that a repair has removed.
+func dumpDisk(ctx context.Context, from storage, known catalog, backup *entry, volume string, salvages bool, to io.Writer) error {
 	state, _ := backup.Volume(volume)
 	pieces := backup.chain(volume, known.byID())
 	stream := blocks.NewWriter(to, state.DiskSize)
+	a := newAssembler(volume, state.DiskSize, stream.Put)
+	if salvages {
+		a.lose = stream.Lose
+	}
 
 	segments, err := loadManifest(ctx, from, pieces[0])
 	if err == nil {
-		err = newAssembler(volume, state.DiskSize, stream.Put).run(ctx, from, known, pieces[1:], segments)
+		err = a.run(ctx, from, known, pieces[1:], segments)
 	}
 
 	if damage, ok := errors.AsType[*pieceError](err); ok {
@@ -61,6 +66,7 @@ type assembler struct {
 	volume  string
 	size    int64
 	put     func(offset int64, data []byte) error // as blocks.Writer.Put
+	lose    func(blocks.Range) error              // as blocks.Writer.Lose; nil unless this is a salvage
 	decided blocks.Set
 	buffer  []byte
 }
@@ -73,7 +79,12 @@ func newAssembler(volume string, size int64, put func(int64, []byte) error) *ass
 func (a *assembler) run(ctx context.Context, from storage, known catalog, differences []*entry, segments manifest) error {
 	differences = slices.Clone(differences)
 	slices.Reverse(differences)
-	err := eachFile(ctx, from, differences, differencesFile, func(_ *entry, file io.Reader) error { return a.readDifference(file) })
+	err := eachFile(ctx, from, differences, differencesFile, func(e *entry, file io.Reader) error {
+		if a.lose != nil && !e.sharesDifferences(a.volume) {
+			return a.salvageDifference(file)
+		}
+		return a.readDifference(file)
+	})
 	if err != nil {
 		return err
 	}
@@ -85,7 +96,11 @@ func (a *assembler) run(ctx context.Context, from storage, known catalog, differ
 	}
 
 	return eachFile(ctx, from, parts, segmentsFile, func(part *entry, file io.Reader) error {
-		return a.readPart(file, segments.where(func(_ int64, s segment) bool { return s.part == part.ID }))
+		wanted := segments.where(func(_ int64, s segment) bool { return s.part == part.ID })
+		if a.lose != nil {
+			return a.salvagePart(file, wanted)
+		}
+		return a.readPart(file, wanted)
 	})
 }
 
@@ -136,14 +151,22 @@ func (a *assembler) readPart(file io.Reader, wanted manifest) error {
 	return nil
 }
 
-// take passes on the blocks of a member that no newer piece has.
+// take verifies a member, and passes it on.
 func (a *assembler) take(archive io.Reader, header *tar.Header) error {
 	place, data, err := readMember(archive, header, a.buffer)
 	if err != nil {
 		return err
 	}
+	return a.pass(place, data)
+}
 
-	for _, run := range place.Where(func(block blocks.Range) bool { return block.Offset < a.size && a.decided.Lacks(block) }) {
+func (a *assembler) isUndecided(block blocks.Range) bool {
+	return block.Offset < a.size && a.decided.Lacks(block)
+}
+
+// pass sends the blocks of a range that no newer piece has. data is nil for zeros.
+func (a *assembler) pass(place blocks.Range, data []byte) error {
+	for _, run := range place.Where(a.isUndecided) {
 		a.decided.Add(run)
 		if data == nil {
 			continue

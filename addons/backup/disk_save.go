@@ -34,7 +34,7 @@ type checkpointer struct {
 	// isBase is set if no segment of an earlier checkpoint is used. save sets it when a new base is due.
 	isBase       bool
 	partSegments int
-	rest         func(worked time.Duration) // paces the upload; may be nil
+	pace         *pace // may be nil
 
 	previous *entry     // the last checkpoint, or nil
 	known    manifest   // that of previous
@@ -61,6 +61,12 @@ func (c *checkpointer) save(ctx context.Context) (err error) {
 
 	// A list that lacks one change may lack others, in the segments that were taken from the base unread.
 	c.unlisted = c.countUnlisted()
+	if c.unlisted > 0 {
+		slog.Error("a volume has not reported some of its changes, so its earlier backups may be wrong", "volume", c.volume.Name)
+		if err := (verifier{c.storage, c.cluster}).record(ctx, wrongTag(c.volume.Name, c.previous)); err != nil {
+			return err
+		}
+	}
 	if c.unlisted > 0 && !c.isBase {
 		c.isBase = true
 		if err := c.saveSegments(ctx); err != nil {
@@ -166,12 +172,8 @@ func (c *checkpointer) savePart(ctx context.Context, offsets []int64) error {
 		archive := tar.NewWriter(to)
 		data := make([]byte, blocks.SegmentSize)
 		for _, offset := range offsets {
-			began := time.Now()
 			if err := c.fill(data, offset); err != nil {
 				return fmt.Errorf("read the segment at byte %d: %w", offset, err)
-			}
-			if c.rest != nil {
-				c.rest(time.Since(began))
 			}
 
 			c.saved[offset] = segment{sha256.Sum256(data), id}
@@ -185,7 +187,7 @@ func (c *checkpointer) savePart(ctx context.Context, offsets []int64) error {
 		return nil
 	}
 
-	added, err := c.storage.save(ctx, c.cluster, segmentsFile, []string{tagBackup + id}, write)
+	added, err := pacedStorage{c.storage, c.pace}.save(ctx, c.cluster, segmentsFile, []string{tagBackup + id}, write)
 	c.volume.Added += added
 	return err
 }

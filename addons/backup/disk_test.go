@@ -261,7 +261,7 @@ func (f *diskFixture) restore(id string) (testImage, error) {
 	}
 
 	var stream bytes.Buffer
-	dumpErr := dumpDisk(f.t.Context(), f.storage, known, known.byID()[id], f.name, &stream)
+	dumpErr := dumpDisk(f.t.Context(), f.storage, known, known.byID()[id], f.name, false, &stream)
 
 	image := testImage{}
 	_, err := blocks.Read(&stream, testSegments*blocks.SegmentSize, func(offset int64, data []byte) error {
@@ -439,7 +439,7 @@ func TestALostChangeIsFound(t *testing.T) {
 		f.write(0, 0, byte(4+i))
 		j := f.backUp(pause)
 		f.expectRestorable(j.ID)
-		if j.damage == "" {
+		if backups := f.catalog().backups(); len(backups[0].Damaged) > 0 || len(backups[1].Damaged) == 0 {
 			t.Errorf("after %v, no damage is reported", pause)
 		}
 	}
@@ -490,8 +490,8 @@ func TestABaseFromBeforeAHostJoinedKeepsItsParts(t *testing.T) {
 
 func TestAnotherMemberCannotStopBackups(t *testing.T) {
 	s := &schedule{policy: defaultPolicy, cluster: "c", catalog: catalogOf(chainOf(epoch)...)}
-	if wait := s.turnTimeout(); 2*wait >= s.policy.Every {
-		t.Errorf("a backup and maintenance each wait %v for their turn", wait)
+	if wait := s.turnTimeout(true); wait >= s.policy.Every {
+		t.Errorf("a backup waits %v for its turn", wait)
 	}
 	if !s.postponeMaintenance(epoch) || s.postponeMaintenance(epoch.Add(archiveInterval)) {
 		t.Error("maintenance does not wait for its turn, or does so for ever")

@@ -23,13 +23,14 @@ type Policy struct {
 	SSHKey                      string // path of the private key
 	SSHHostKey                  string // type and base64, as in known_hosts
 
-	Every      time.Duration // backups begin at the multiples of this on the clock
-	CheckEvery time.Duration
-	Keep       Retention
+	Every       time.Duration // backups begin at the multiples of this on the clock
+	CheckEvery  time.Duration
+	VerifyEvery time.Duration // 0 for never
+	Keep        Retention
 }
 
 var defaultPolicy = Policy{
-	Every: 5 * time.Minute, CheckEvery: 7 * 24 * time.Hour,
+	Every: 5 * time.Minute, CheckEvery: 7 * 24 * time.Hour, VerifyEvery: 30 * 24 * time.Hour,
 	Keep: Retention{All: 48 * time.Hour, Daily: 7, Weekly: 4, Monthly: 6},
 }
 
@@ -72,6 +73,7 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 	keywords.Words("ssh_host_key", p.setHostKey)
 	keywords.Duration("every", &p.Every, time.Second, durationMax)
 	keywords.Duration("check_every", &p.CheckEvery, time.Second, durationMax)
+	keywords.Duration("verify_every", &p.VerifyEvery, 0, durationMax)
 	keywords.Duration("keep_all", &p.Keep.All, time.Second, durationMax)
 	keyword.Number(&keywords, "keep_daily", &p.Keep.Daily, 0, math.MaxUint16)
 	keyword.Number(&keywords, "keep_weekly", &p.Keep.Weekly, 0, math.MaxUint16)

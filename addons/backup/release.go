@@ -2,6 +2,7 @@ package backup
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 
 	"colloid.net/internal/workload"
@@ -169,4 +170,14 @@ func (d *definition) readEnvironment(client *api.Client) ([]byte, error) {
 
 	old.KeepSecrets(present)
 	return workload.EncodeEnvironment(old)
+}
+
+// wasRestored reports whether one of a project's releases has completed a restore from a backup.
+func (s source) wasRestored(project string) bool {
+	var releases []api.Release
+	err := s.with(func(client *api.Client) error { return client.DoJSON(api.CodeReleases, []byte(project), &releases) })
+	if err != nil {
+		slog.Warn("cannot tell whether a project was restored, so the next backup asks again", "project", project, "error", err)
+	}
+	return slices.ContainsFunc(releases, api.Release.IsFromBackup)
 }

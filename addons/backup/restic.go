@@ -31,8 +31,6 @@ const (
 	maintenanceTimeout = 12 * time.Hour
 	// interruptTimeout is how long restic has to remove its lock after an interrupt.
 	interruptTimeout = 10 * time.Second
-	// checkedParts is the reciprocal of the share of the data that one check reads.
-	checkedParts = 10
 	// forgetBatch keeps a command line short enough.
 	forgetBatch = 5000
 	// repackMax is the most data that one prune rewrites. No host can make a backup meanwhile.
@@ -389,10 +387,9 @@ func (r *repository) dump(ctx context.Context, snapshotID, file string, to io.Wr
 	return r.run(ctx, nil, to, "dump", "--quiet", "--no-lock", "--", snapshotID, "/"+file)
 }
 
-// check verifies the structure of the repository, and reads one part, from 1 to checkedParts, of its data.
-func (r *repository) check(ctx context.Context, part int, flags ...string) error {
-	subset := fmt.Sprintf("--read-data-subset=%d/%d", part, checkedParts)
-	return r.runWithin(ctx, maintenanceTimeout, nil, append([]string{"check", "--quiet", subset}, flags...)...)
+// check verifies the structure of the repository.
+func (r *repository) check(ctx context.Context, flags ...string) error {
+	return r.runWithin(ctx, maintenanceTimeout, nil, append([]string{"check", "--quiet"}, flags...)...)
 }
 
 // forget removes snapshots, but not their data.

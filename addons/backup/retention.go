@@ -49,7 +49,7 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 		case e.interrupted:
 			lifetime = interruptedGrace
 		}
-		if now.Sub(e.Time) <= lifetime || (e.isOfCheckpoint() && now.Sub(e.Finished) <= lifetime) {
+		if e.isDecisive || now.Sub(e.Time) <= lifetime || (e.isOfCheckpoint() && now.Sub(e.Finished) <= lifetime) {
 			kept = append(kept, e)
 		}
 	}
@@ -66,6 +66,7 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 		kept = append(kept, r.representatives(intact)...)
 	}
 
+	kept = append(kept, c.lastUndamaged()...)
 	needed := c.neededBy(kept)
 	for _, e := range c {
 		if !needed[e] {
@@ -74,6 +75,20 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 	}
 
 	return ids
+}
+
+// lastUndamaged returns, for each volume that is damaged in the newest backup, the newest backup in which it is not.
+func (c catalog) lastUndamaged() (found catalog) {
+	for _, name := range c.last().Damaged {
+		e := c.newest(func(e *entry) bool {
+			_, exists := e.Volume(name)
+			return exists && !slices.Contains(e.Damaged, name)
+		})
+		if e != nil {
+			found = append(found, e)
+		}
+	}
+	return found
 }
 
 // neededBy returns some backups, and all that they build on.

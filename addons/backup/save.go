@@ -52,13 +52,15 @@ type job struct {
 
 	isUploadElsewhere bool // see schedule
 
+	// pace is that of the backup, and backgroundPace that of a long upload which nothing waits for. Either may be nil.
+	pace, backgroundPace *pace
+
 	// These are for synchronous volumes.
 	storage        storage
 	uploader       *uploader
 	uploadWait     time.Duration
 	saveCheckpoint func(ctx context.Context, c *checkpointer, destination uint64) error
 	uploadErrors   map[string]error // by volume
-	damage         string           // see memory.ChainDamage
 }
 
 // capture is the state of a volume that a job saves.
@@ -70,8 +72,9 @@ type capture struct {
 	base     string // the content from which a difference leads
 	err      error
 
-	last    state           // the volume's newest in the catalog, or zero
-	trusted map[string]bool // the contents from which the volume can make a difference
+	last      state           // the volume's newest in the catalog, or zero
+	trusted   map[string]bool // the contents from which the volume can make a difference
+	needsBase bool            // see catalog.needsNewBase
 }
 
 func (c *capture) isDisk() bool { return c.volume.Replication == api.ReplicationSync }
@@ -88,6 +91,8 @@ func newJob(from source, to *repository, isRequested bool) *job {
 	j.uploadErrors = map[string]error{}
 	return j
 }
+
+func (j *job) paced() storage { return pacedStorage{j.storage, j.pace} }
 
 // save makes the backup. A volume or a workload that cannot be read does not keep the others from being saved: the backup
 // is then incomplete, and there is an error. With errUnchanged, the result has the ID of the backup that is still current.
@@ -252,7 +257,7 @@ func (j *job) plan(ctx context.Context, captures []*capture, destination uint64)
 
 		// A volume that the last full backup lacks gets its archive now.
 		hasArchive := full != nil && c.last.in != nil && !c.last.origin.Time.Before(full.Time)
-		mayBuild := hasArchive && !j.Full && !j.distrusted[c.Name]
+		mayBuild := hasArchive && !j.Full && !j.distrusted[c.Name] && !j.catalog.needsNewBase(c.Name, false)
 		switch {
 		case mayBuild && c.Content == c.last.Content:
 			c.link = link{piece: pieceNone, from: c.last.holder()}
@@ -359,7 +364,7 @@ func (j *job) saveVolumes(ctx context.Context, captures []*capture) error {
 
 	if slices.ContainsFunc(captures, (*capture).hasPiece) {
 		write := func(ctx context.Context, w io.Writer) error { return j.writeDifferences(ctx, w, captures) }
-		if _, err := j.repository.save(ctx, j.Cluster, differencesFile, []string{tagBackup + j.ID}, write); err != nil {
+		if _, err := j.paced().save(ctx, j.Cluster, differencesFile, []string{tagBackup + j.ID}, write); err != nil {
 			return fmt.Errorf("save the incremental backup: %w", err)
 		}
 	}
@@ -386,7 +391,7 @@ func (j *job) saveArchive(ctx context.Context, c *capture) (err error) {
 		return c.volume.download(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Snapshot: c.snapshot}, w)
 	}
 
-	c.Added, err = j.repository.save(ctx, j.Cluster, volumeFile(c.Name), []string{tagBackup + j.ID}, export)
+	c.Added, err = j.paced().save(ctx, j.Cluster, volumeFile(c.Name), []string{tagBackup + j.ID}, export)
 	if failure, ok := errors.AsType[sourceError](err); ok {
 		c.err = failure
 		return nil
@@ -464,6 +469,7 @@ func (j *job) finish(ctx context.Context, definitions []definition) error {
 
 	j.needs = slices.Compact(slices.Sorted(slices.Values(j.needs)))
 	j.Projects = slices.Compact(slices.Sorted(slices.Values(j.Projects)))
+	j.noteRestored(definitions)
 
 	hash := sha256.New()
 	if err := writeDefinitions(hash, definitions); err != nil {
@@ -532,11 +538,33 @@ func (j *job) noteNeeds(d definition) {
 	}
 }
 
+// noteRestored sets Restored. A project keeps only its last few releases, so each backup passes the fact on to the next.
+func (j *job) noteRestored(definitions []definition) {
+	j.Restored = slices.Clone(j.catalog.last().Restored)
+	for _, d := range definitions {
+		project := d.spec.ProjectName(d.Key)
+		hasEndedRestore := d.applied.RestoreID != 0 && !d.applied.IsBeingRestored()
+		if !hasEndedRestore || slices.Contains(j.Restored, project) || !j.source.wasRestored(project) {
+			continue
+		}
+
+		j.Restored = append(j.Restored, project)
+		for _, need := range j.needs {
+			if name, isOwn := strings.CutPrefix(need, project+":"); isOwn {
+				j.Restored = append(j.Restored, name)
+			}
+		}
+	}
+}
+
 // repeats reports whether a scheduled backup would add nothing to the previous one.
 func (j *job) repeats(previous *entry) bool {
 	isSame := func(a, b api.BackupVolume) bool { return a.Name == b.Name && a.Content == b.Content && a.Added == 0 }
 	isRequired := j.Full || j.Requested
 	if isRequired || !j.isComplete() || !previous.isComplete() {
+		return false
+	}
+	if !slices.Equal(j.Restored, previous.Restored) {
 		return false
 	}
 	return j.definitions == previous.definitions && slices.EqualFunc(j.Volumes, previous.Volumes, isSame)

@@ -58,18 +58,20 @@ type schedule struct {
 	catalog   catalog
 	// current is the last backup that this host has found unnecessary, because it would have equalled the newest one.
 	current api.Backup
-	// distrusted has the volumes whose next backup must not build on their chains.
+	// distrusted has the volumes whose next backup must not build on their chains, because their last difference has failed.
 	distrusted map[string]bool
+	// suspects are the files that a restore or a check has cast doubt on, until watchFiles has read them.
+	suspects []storedFile
 
 	// completing fails when this host makes a backup that lacks a part. That backup still counts for all other projects.
 	completing task
 
-	listing, saving, maintenance task
-	hasSavedLast                 bool // the last work was an attempt at a backup, and not maintenance
-	fsckNotBefore                time.Time
-	postponedSince               time.Time // when maintenance first had to wait, or zero
-	withoutTurnSince             time.Time // since when this host has waited in vain for its turn, or zero
-	memory                       memory
+	listing, saving, maintenance, reading task
+	hasSavedLast                          bool // the last work was an attempt at a backup, and not maintenance
+	fsckNotBefore                         time.Time
+	postponedSince                        time.Time // when maintenance first had to wait, or zero
+	withoutTurnSince                      time.Time // since when this host has waited in vain for its turn, or zero
+	memory                                memory
 }
 
 // memory is what the unit remembers about its destination across restarts.
@@ -78,10 +80,11 @@ type memory struct {
 	HasRepository bool      `json:"has_repository"`
 	Checked       time.Time `json:"checked,omitzero"`
 	Damage        string    `json:"damage,omitempty"`
-	// These are like Checked and Damage for the restore of a chain.
+	// ChainChecked is when a chain was last compared with its volume.
 	ChainChecked time.Time `json:"chain_checked,omitzero"`
-	ChainDamage  string    `json:"chain_damage,omitempty"`
-	// These are the same for e2fsck on the synchronous volumes.
+	// LastFull is the ID of the last full backup that this host has made.
+	LastFull string `json:"last_full,omitempty"`
+	// These are like Checked and Damage for e2fsck on the synchronous volumes.
 	FileSystemsChecked time.Time `json:"file_systems_checked,omitzero"`
 	Corruption         string    `json:"corruption,omitempty"`
 	// NeedsMaintenance is set if this host has made a full backup, and has not yet pruned.
@@ -106,7 +109,9 @@ func (s *schedule) observe(turn api.BackupTurn, now time.Time) {
 func (s *schedule) last(now time.Time) api.Backup {
 	last := s.catalog.of(s.cluster, now).last()
 	if last.ID != "" && last.ID == s.current.ID {
-		return s.current
+		current := s.current
+		current.Damaged = last.Damaged
+		return current
 	}
 	return last
 }
@@ -142,8 +147,12 @@ func (s *schedule) isFullOverdue(now time.Time) bool {
 
 // turnTimeout returns how long to wait for another host. Any member can claim to be at work, so the wait must not make a backup
 // miss its interval.
-func (s *schedule) turnTimeout() time.Duration {
-	return min(max(s.policy.Every/3, time.Minute), 10*time.Minute)
+func (s *schedule) turnTimeout(allowsRests bool) time.Duration {
+	timeout := min(max(s.policy.Every/3, time.Minute), 10*time.Minute)
+	if allowsRests {
+		timeout += s.policy.restWindow()
+	}
+	return timeout
 }
 
 // noteTurn records the end of a wait for the turn.
@@ -215,12 +224,9 @@ func (s *schedule) isMaintenanceNext(now time.Time) bool {
 	return s.isMaintenanceDue(now) && (s.hasSavedLast || !s.isBackupDue(now))
 }
 
-// isChainCheckDue waits until there is a chain with a difference, unless an alarm has to be cleared.
+// isChainCheckDue waits until there is a chain with a difference.
 func (s *schedule) isChainCheckDue(now time.Time) bool {
 	age := now.Sub(s.memory.ChainChecked).Abs()
-	if s.memory.ChainDamage != "" {
-		return age >= min(s.policy.CheckEvery, archiveInterval)
-	}
 	return age >= s.policy.CheckEvery && len(s.chains(now)) > 0
 }
 
@@ -232,15 +238,8 @@ func (s *schedule) chains(now time.Time) (chains []state) {
 	}
 	return slices.DeleteFunc(chains, func(chain state) bool {
 		isOldDisk := chain.DiskSize != 0 && now.Sub(chain.origin.checkpoint.based) >= s.policy.CheckEvery
-		return chain.spent == 0 && !isOldDisk
+		return (chain.spent == 0 && !isOldDisk) || slices.Contains(chain.in.Damaged, chain.Name)
 	})
-}
-
-func (s *schedule) distrust(volume string) {
-	if s.distrusted == nil {
-		s.distrusted = map[string]bool{}
-	}
-	s.distrusted[volume] = true
 }
 
 func (s *schedule) isCheckDue(now time.Time) bool {
@@ -273,7 +272,7 @@ func (s *schedule) listed(c catalog, err error, now time.Time) error {
 	}
 
 	s.listing.succeed(now.Add(listInterval))
-	if s.saving.failure != nil || !isComplete {
+	if s.saving.failure != nil || !isComplete || len(s.last(now).Damaged) > 0 {
 		s.listing.notBefore = now.Add(retryDelay)
 	}
 
@@ -309,7 +308,10 @@ func (s *schedule) saved(b api.Backup, err error, now time.Time) {
 		}
 		s.memory.Cluster = b.Cluster
 		s.memory.FileSystemsChecked = cmp.Or(s.memory.FileSystemsChecked, now)
-		s.memory.NeedsMaintenance = s.memory.NeedsMaintenance || b.Full
+		if b.Full {
+			s.memory.NeedsMaintenance = true
+			s.memory.LastFull = b.ID
+		}
 	}
 
 	// The catalog alone would not limit the rate: meshd could name a new cluster after each backup.
@@ -349,7 +351,7 @@ func (s *schedule) grace(own catalog) time.Duration {
 func (s *schedule) progress(own catalog) map[string]api.BackupProgress {
 	all := map[string]api.BackupProgress{}
 	for name, newest := range own.states() {
-		p := api.BackupProgress{Last: newest.Time}
+		p := api.BackupProgress{Last: newest.Time, Verified: newest.verified.UTC().Truncate(time.Second)}
 		if v, exists := s.current.Volume(name); exists && v.Content == newest.Content && v.Time.After(p.Last) {
 			p.Last = v.Time
 		}
@@ -360,7 +362,10 @@ func (s *schedule) progress(own catalog) map[string]api.BackupProgress {
 
 	for _, e := range own { // newest first
 		for _, v := range e.Volumes {
-			all[v.Name] = api.BackupProgress{Last: all[v.Name].Last, First: v.Time.UTC()}
+			if p := all[v.Name]; !slices.Contains(e.Damaged, v.Name) {
+				p.First = v.Time.UTC()
+				all[v.Name] = p
+			}
 		}
 	}
 
@@ -387,9 +392,10 @@ func (s *schedule) overdueProjects(own catalog, now time.Time) (projects []strin
 
 func (s *schedule) report(state string, now time.Time) api.BackupHost {
 	own := s.catalog.of(s.cluster, now)
+	damage, oldDamage := own.describeDamage()
 	report := api.BackupHost{
 		Destination: s.policy.Destination, State: state, EverySeconds: uint32(s.policy.Every.Seconds()), Last: s.last(now).Time,
-		Damage: cmp.Or(s.memory.Damage, s.memory.ChainDamage, s.memory.Corruption), Volumes: s.progress(own),
+		Damage: cmp.Or(damage, s.memory.Damage, s.memory.Corruption), OldDamage: oldDamage, Volumes: s.progress(own),
 	}
 	if due := s.due(now); !due.IsZero() {
 		report.Overdue = due.Add(s.grace(own)).UTC()
@@ -398,7 +404,9 @@ func (s *schedule) report(state string, now time.Time) api.BackupHost {
 		report.Overdue = since.UTC()
 		report.OverdueProjects = strings.Join(projects, ", ")
 	}
-	if err := cmp.Or(s.policyErr, s.listing.failure, s.saving.failure, s.maintenance.failure, s.completing.failure); err != nil {
+
+	err := cmp.Or(s.policyErr, s.listing.failure, s.saving.failure, s.maintenance.failure, s.completing.failure, s.reading.failure)
+	if err != nil {
 		report.Problem = err.Error()
 	}
 

@@ -119,10 +119,20 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 	case api.BackupNow:
 		reply.timer.Stop() // a backup takes as long as it makes progress
 		backup, err := u.request(ctx, argument == api.BackupFull, reply.to)
+		if err == nil {
+			backup, err = u.readBack(ctx, backup)
+		}
 		if err != nil {
 			return err
 		}
 		return json.NewEncoder(reply).Encode(backup)
+	case api.BackupVerify:
+		reply.timer.Stop()
+		verification, err := u.verifyAll(ctx)
+		if err != nil {
+			return err
+		}
+		return json.NewEncoder(reply).Encode(verification)
 	case api.BackupDigest:
 		var known catalog
 		u.update(func(s *schedule, _ time.Time) { known = s.catalog }) // the client has just listed it
@@ -131,8 +141,12 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 			return err
 		}
 		return json.NewEncoder(reply).Encode(e.definitions)
-	case api.BackupRead, api.BackupChain:
-		return u.read(ctx, name, argument, reply)
+	case api.BackupRead, api.BackupChain, api.BackupSalvage:
+		err := u.read(ctx, name, argument, reply)
+		if ctx.Err() == nil {
+			u.suspect(err)
+		}
+		return err
 	}
 
 	return fmt.Errorf("the request %.40q is unknown", name)
@@ -141,6 +155,9 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 // request has the worker make a backup, which continues if ctx is cancelled. Each second in which that backup or the one
 // ahead of it advances, request writes a line with the bytes saved so far.
 func (u *unit) request(ctx context.Context, isFull bool, progress io.Writer) (api.Backup, error) {
+	u.waiters.Add(1)
+	defer u.waiters.Add(-1)
+
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 
@@ -166,7 +183,7 @@ func (u *unit) request(ctx context.Context, isFull bool, progress io.Writer) (ap
 	}
 }
 
-// read serves api.BackupRead and api.BackupChain. Only the catalog's own names reach restic.
+// read serves api.BackupRead, api.BackupChain and api.BackupSalvage. Only the catalog's own names reach restic.
 func (u *unit) read(ctx context.Context, request, argument string, to io.Writer) error {
 	var known catalog
 	u.update(func(s *schedule, _ time.Time) {
@@ -184,13 +201,13 @@ func (u *unit) read(ctx context.Context, request, argument string, to io.Writer)
 	}
 
 	slog.Info("reading a backup", "id", id, "file", name)
-	if request == api.BackupChain {
+	if request != api.BackupRead {
 		pieces, err := known.findChain(id, name)
 		if err != nil {
 			return err
 		}
 		if pieces[0].isOfCheckpoint() {
-			return dumpDisk(ctx, u.repository, known, known.byID()[id], name, to)
+			return dumpDisk(ctx, u.repository, known, known.byID()[id], name, request == api.BackupSalvage, to)
 		}
 		return dumpChain(ctx, u.repository, pieces, name, to)
 	}

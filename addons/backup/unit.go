@@ -13,7 +13,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"sync"
@@ -85,6 +84,10 @@ type unit struct {
 	isMaintaining atomic.Bool
 	acceptMutex   sync.Mutex // see awaitRequest
 	listMutex     sync.Mutex // allows one listing at a time
+	verifyMutex   sync.Mutex // allows one api.BackupVerify at a time
+
+	waiters            atomic.Int32 // requests for a backup that have no result yet
+	isAwaitedElsewhere atomic.Bool  // another host has such a request
 
 	mutex      sync.Mutex // guards the fields below
 	schedule   schedule
@@ -170,6 +173,7 @@ func (u *unit) run(ctx context.Context, file *policyfile.File[Policy]) {
 
 	group.Go(func() { u.work(ctx) })
 	group.Go(func() { u.accept(ctx) })
+	group.Go(func() { u.watchFiles(ctx) })
 	group.Go(func() { u.watchFileSystems(ctx) })
 	for ctx.Err() == nil && file.Policy() == u.repository.policy {
 		u.report(file.Err())
@@ -183,6 +187,7 @@ func (u *unit) report(policyErr error) {
 	u.update(func(s *schedule, now time.Time) {
 		s.policyErr = policyErr
 		report = s.report(u.state, now)
+		report.Requested = u.waiters.Load() > 0
 		if (u.readers > 0 || u.keepsTurn()) && u.state == api.BackupIdle { // other hosts must not prune meanwhile
 			report.State = api.BackupRunning
 		}
@@ -194,6 +199,7 @@ func (u *unit) report(policyErr error) {
 		return
 	}
 
+	u.isAwaitedElsewhere.Store(turn.IsAwaited)
 	u.update(func(s *schedule, now time.Time) {
 		s.observe(turn, now)
 		u.isGranted = turn.Granted && u.state == api.BackupWaiting
@@ -281,8 +287,8 @@ func (u *unit) setState(state string) {
 func (u *unit) keepsTurn() bool { return u.uploader.isBusy() || u.isMaintaining.Load() }
 
 // takeTurn waits until no other host is working, and reports false if it has given up. The caller must set the state to idle
-// afterwards.
-func (u *unit) takeTurn(ctx context.Context) (hasTurn bool) {
+// afterwards. Only a scheduled backup waits longer for a host that rests.
+func (u *unit) takeTurn(ctx context.Context, isScheduledBackup bool) (hasTurn bool) {
 	defer u.setState(api.BackupRunning)
 	if u.keepsTurn() {
 		return true
@@ -292,7 +298,7 @@ func (u *unit) takeTurn(ctx context.Context) (hasTurn bool) {
 	began := time.Now()
 	isOver := func(s *schedule, now time.Time) bool {
 		hasTurn = u.isGranted
-		return hasTurn || now.Sub(began) > s.turnTimeout()
+		return hasTurn || now.Sub(began) > s.turnTimeout(isScheduledBackup && u.waiters.Load() == 0)
 	}
 
 	for ctx.Err() == nil && !u.holds(isOver) {
@@ -306,7 +312,7 @@ func (u *unit) takeTurn(ctx context.Context) (hasTurn bool) {
 // backUp makes a backup. Unless it was requested, it does nothing if another host has made one in the meantime.
 func (u *unit) backUp(ctx context.Context, o order) (api.Backup, error) {
 	isRequested := !o.requestedAt.IsZero()
-	hasTurn := u.takeTurn(ctx)
+	hasTurn := u.takeTurn(ctx, !isRequested)
 	defer u.setState(api.BackupIdle)
 
 	c, err := u.list(ctx)
@@ -355,6 +361,12 @@ func (u *unit) save(ctx context.Context, isNew, hasTurn bool, o order) (api.Back
 	j := newJob(u.source, u.repository, !o.requestedAt.IsZero())
 	j.requestedAt, j.isRepeated, j.mustBeFull = o.requestedAt, o.isRepeated, o.isFull
 	j.uploader = &u.uploader
+	if !j.Requested {
+		j.backgroundPace = u.backgroundPace()
+	}
+	if !j.Requested && hasTurn { // otherwise it is late already
+		j.pace = &pace{ratio: 2, until: j.Time.Add(u.repository.policy.restWindow()), isAwaited: u.isAwaited}
+	}
 
 	var hasFailed bool
 	u.update(func(s *schedule, now time.Time) {
@@ -379,12 +391,7 @@ func (u *unit) save(ctx context.Context, isNew, hasTurn bool, o order) (api.Back
 	}
 
 	backup, err := j.save(ctx)
-	u.update(func(s *schedule, now time.Time) {
-		s.distrusted = j.distrusted
-		if j.damage != "" {
-			s.memory.ChainChecked, s.memory.ChainDamage = now, j.damage
-		}
-	})
+	u.update(func(s *schedule, _ time.Time) { s.distrusted = j.distrusted })
 	return backup, err
 }
 
@@ -395,7 +402,7 @@ func (u *unit) maintain(ctx context.Context) {
 	}
 	var err error
 	if u.holds(hasWork) {
-		isFree := u.takeTurn(ctx) && !u.uploader.isBusy()
+		isFree := u.takeTurn(ctx, false) && !u.uploader.isBusy()
 		defer u.setState(api.BackupIdle)
 		if !isFree && u.holds((*schedule).postponeMaintenance) {
 			return
@@ -516,19 +523,22 @@ func (u *unit) backUpDuring(ctx context.Context, read func()) {
 // check records damage. A check that could not run is only an error.
 func (u *unit) check(ctx context.Context) error {
 	var err error
-	part := 1 + rand.IntN(checkedParts)
-	u.backUpDuring(ctx, func() { err = u.repository.check(ctx, part, "--no-lock") })
+	u.backUpDuring(ctx, func() { err = u.repository.check(ctx, "--no-lock") })
 
 	// Without its lock, restic can take a backup in progress for damage.
 	if errors.Is(err, errDamaged) {
 		u.uploader.stop()
-		err = u.repository.check(ctx, part)
+		err = u.repository.check(ctx)
 	}
 	if err != nil && !errors.Is(err, errDamaged) {
 		return fmt.Errorf("check the repository: %w", err)
 	}
 
 	u.update(func(s *schedule, now time.Time) {
+		if err != nil && s.memory.Damage == "" { // the next backup must know whether it can build on the last one
+			s.suspects = append(s.suspects, s.catalog.of(s.cluster, now).filesOfNewest()...)
+		}
+
 		s.memory.Checked = now
 		s.memory.Damage = ""
 		if err != nil {

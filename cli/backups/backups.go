@@ -32,14 +32,14 @@ const (
 func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "backups",
-		Short: "List and make off-site backups",
+		Short: "List, make and verify off-site backups",
 		Long: `Backups contain all volumes and workloads, including their secrets. They are made on a schedule, once a destination
 is set in the hosts' backup.policy. To restore a backup, see "colloid restore".`,
 		Example: "  colloid backups ls\n  colloid backups now",
 		Args:    cobra.NoArgs,
 	}
 
-	command.AddCommand(listCommand(a), nowCommand(a))
+	command.AddCommand(listCommand(a), nowCommand(a), verifyCommand(a))
 	return command
 }
 
@@ -175,7 +175,7 @@ func listCommand(a *client.App) *cobra.Command {
 		Long: `Lists the backups, newest first. With an argument, it lists only the backups that contain that volume or project.
 
 SIZE is the total size of the volumes. ADDED is the amount of data that this backup stored, before deduplication and
-compression. If a backup is incomplete, the list says what is missing from it.`,
+compression. If a backup is incomplete or damaged, the list says what is missing from it.`,
 		Example: "  colloid backups ls\n  colloid backups ls shop-db-0 -o json",
 		Args:    cobra.MaximumNArgs(1),
 	}, func(u *Unit, arguments []string) error {
@@ -210,9 +210,14 @@ func printBackups(a *client.App, status *api.Status, backups []api.Backup) error
 			cluster = "this"
 		}
 
+		missing := slices.Clone(b.Missing)
+		for _, name := range b.Damaged {
+			missing = append(missing, name+" (damaged)")
+		}
+
 		size, added := sizesOf(b)
 		t.Row(b.ID, b.Time.Local().Format(time.RFC3339), cluster, kindOf(b), strconv.Itoa(len(b.Volumes)), size, added,
-			output.OrDash(strings.Join(b.Projects, ", ")), output.OrDash(strings.Join(b.Missing, ", ")))
+			output.OrDash(strings.Join(b.Projects, ", ")), output.OrDash(strings.Join(missing, ", ")))
 	}
 
 	return t.Flush()
@@ -261,6 +266,11 @@ The backup is incremental, unless the daily full backup is due. It continues if 
 		b, err := followBackup(a, reply)
 		if err != nil {
 			return u.Explain(err)
+		}
+
+		if len(b.Damaged) > 0 {
+			return u.Explain(fmt.Errorf("backup %s was made, but its copy of %s needs data that is damaged\n  %s",
+				b.ID, strings.Join(b.Damaged, ", "), api.BackupRepairSteps))
 		}
 
 		size, added := sizesOf(b)

@@ -193,6 +193,7 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 	if e.policy == "backup" && setsDestination {
 		a.Talk("A compromised host can erase both snapshots and backups. To recover from that, use an S3 bucket with versioning, " +
 			"and a key that cannot delete versions. The guide to backups has the commands.")
+		a.Talk("To verify the backups, one host downloads all data of each volume once a month. The setting verify_every changes that.")
 	}
 
 	edits := append([]*policyEdit{e}, e.parts...)

@@ -175,3 +175,24 @@ func TestEachProjectComesFromItsNewestIntactBackup(t *testing.T) {
 		t.Errorf("got %v, %v; want %v", got, err, want)
 	}
 }
+
+func TestARebuiltClusterPrefersItsOwnBackupsOfWhatItHasRestored(t *testing.T) {
+	projects := []string{"shop", "wiki"}
+	listed := []api.Backup{
+		{ID: "new", Cluster: "rebuilt", Projects: projects, Restored: []string{"shop"}},
+		{ID: "old", Cluster: "first", Projects: projects},
+	}
+
+	for _, test := range []struct{ cluster, project, want string }{
+		{"rebuilt", "shop", "new"},
+		{"rebuilt", "wiki", ""}, // it was deployed without its data
+		{"rebuilt", "", ""},
+		{"first", "shop", "old"}, // the other cluster is a drill
+		{"first", "", "old"},
+		{"third", "shop", ""},
+	} {
+		if got, err := (choice{}).choose(listed, test.project, test.cluster); got.ID != test.want {
+			t.Errorf("%+v: got %q, %v", test, got.ID, err)
+		}
+	}
+}

@@ -24,6 +24,8 @@ type choice struct {
 	from, cell string
 	atText     string
 	at         time.Time // zero for no limit
+
+	acceptsDamage bool // see volumes.Source
 }
 
 func (c *choice) register(command *cobra.Command) {
@@ -47,6 +49,9 @@ func (c choice) choose(listed []api.Backup, name, cluster string) (api.Backup, e
 		id = ""
 	}
 	if c.at.IsZero() {
+		if id == "" && continues(listed, name, cluster) {
+			listed = backupsOf(listed, cluster)
+		}
 		return chooseBackup(listed, id, name, time.Now())
 	}
 
@@ -60,11 +65,44 @@ func (c choice) choose(listed []api.Backup, name, cluster string) (api.Backup, e
 	}
 
 	// The backups of a cluster that this one has replaced reach further back.
-	own := slices.DeleteFunc(slices.Clone(listed), func(b api.Backup) bool { return b.Cluster != cluster })
-	if b, err := chooseBackup(own, "", name, time.Now()); err == nil {
+	if b, err := chooseBackup(backupsOf(listed, cluster), "", name, time.Now()); err == nil {
 		return b, nil
 	}
 	return chooseBackup(listed, "", name, time.Now())
+}
+
+func backupsOf(listed []api.Backup, cluster string) []api.Backup {
+	return slices.DeleteFunc(slices.Clone(listed), func(b api.Backup) bool { return b.Cluster != cluster })
+}
+
+// continues reports whether a cluster's own backups have the real data of a project or a volume, although other clusters have
+// backups too. That is so if it has restored the data or was the first to save it, and not if it has only deployed the same files.
+// Without a name, it must hold for all projects of the other clusters' newest backup.
+func continues(listed []api.Backup, name, cluster string) bool {
+	own := backupsOf(listed, cluster)
+	other := slices.IndexFunc(listed, func(b api.Backup) bool { return b.Cluster != cluster })
+	if len(own) == 0 || other < 0 {
+		return false
+	}
+
+	has := func(b api.Backup, name string) bool {
+		_, hasVolume := b.Volume(name)
+		return hasVolume || b.HasIntact(name)
+	}
+	isForeign := func(name string) bool {
+		wasRestored := slices.ContainsFunc(own, func(b api.Backup) bool { return has(b, name) && slices.Contains(b.Restored, name) })
+		for _, b := range slices.Backward(listed) {
+			if has(b, name) {
+				return b.Cluster != cluster && !wasRestored
+			}
+		}
+		return true
+	}
+
+	if name == "" {
+		return !slices.ContainsFunc(listed[other].Projects, isForeign)
+	}
+	return !isForeign(name)
 }
 
 // foundState is a state with the unit that reads its backup, if it is in one.

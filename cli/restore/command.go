@@ -111,8 +111,10 @@ The data of a backup passes through your machine. For large volumes, run the com
 	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
 	flags.BoolVar(&r.force, "force", false, "leave a volume as it is if it has no snapshot from that time")
 	flags.Var(timetext.Flag(&options.Timeout, client.Patience), "timeout", client.TimeoutUsage)
+	flags.BoolVar(&r.acceptsDamage, "accept-damage", false, "restore synchronous volumes without the blocks that their backup has lost")
 	flags.BoolVar(&options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
 	command.MarkFlagsMutuallyExclusive("at", "from", "finish", "abort")
+	command.MarkFlagsMutuallyExclusive("at", "accept-damage", "finish", "abort")
 	for _, flag := range []string{"restore-secrets", "keep-secrets", "no-undo"} {
 		command.MarkFlagsMutuallyExclusive(flag, "finish", "abort") // the stored plan has decided
 	}
@@ -148,7 +150,7 @@ func Lost(ctx context.Context, s *client.Session, backup, cell string, yes bool)
 	return r.run()
 }
 
-func summaryOf(backup string) string { return "restore from backup " + backup }
+func summaryOf(backup string) string { return api.BackupRestorePrefix + backup }
 
 // endInterrupted finishes or aborts the restores that have been interrupted.
 func (r *restoreRun) endInterrupted(abort bool) error {
@@ -317,6 +319,11 @@ func (r *restoreRun) planFromBackup(w *work, project string, now cluster) error 
 	p, err := selectProject(b, r.unit.Cell, saved, project, now)
 	if err != nil {
 		return exit.Errorf(exit.Failed, "%w; nothing was changed", err)
+	}
+
+	for name, v := range p.State.Volumes {
+		v.Source.AcceptDamage = r.acceptsDamage
+		p.State.Volumes[name] = v
 	}
 
 	// A volume that several projects share is replaced once, and not at all under a project that is kept.

@@ -20,7 +20,7 @@ func ExtendVolumeRestore(a *client.App, parent *cobra.Command) *cobra.Command {
 	command, _, _ := parent.Find([]string{"restore"}) // package volumes adds it
 	var c choice
 	c.register(command)
-	command.MarkFlagsMutuallyExclusive("at", "from", "accept-damage")
+	command.MarkFlagsMutuallyExclusive("at", "accept-damage")
 	command.MarkFlagsMutuallyExclusive("at", "from", "only")
 
 	command.Use = "restore VOLUME SNAPSHOT|--at TIME|--from BACKUP"
@@ -48,6 +48,7 @@ definitions stay as they are; to return a whole project, use "colloid restore".`
 		timeout, _ := command.Flags().GetDuration("timeout")
 		yes, _ := command.Flags().GetBool("yes")
 		noUndo, _ := command.Flags().GetBool("no-undo")
+		c.acceptsDamage, _ = command.Flags().GetBool("accept-damage")
 		return a.With(func(s *client.Session) error {
 			return c.replaceData(command.Context(), s, arguments[0], timeout, yes, noUndo)
 		})
@@ -107,6 +108,7 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 		}
 	}
 
+	state.Source.AcceptDamage = c.acceptsDamage
 	target := volumes.Target{Name: v.Name, IsAlone: true, NoUndo: noUndo, Timeout: timeout}
 	if err := target.Prepare(ctx, s, state.Source); err != nil {
 		return exit.WithLine(err, "nothing was changed")

@@ -35,6 +35,8 @@ type Source struct {
 	Snapshot string `json:"snapshot,omitempty"` // its ID in hexadecimal, or a unique prefix
 	Backup   string `json:"backup,omitempty"`   // its ID, instead of Snapshot
 	Cell     string `json:"cell,omitempty"`     // whose backup unit reads Backup
+	// AcceptDamage lets a synchronous volume do without the data that Backup has lost.
+	AcceptDamage bool `json:"accept_damage,omitempty"`
 }
 
 // String returns a phrase such as "snapshot 3f9a1c0b72de".
@@ -400,6 +402,9 @@ func (h *chains) send(b api.Backup) (*volumepb.Reply, error) {
 	return h.stream(b, h.requestFor(b, volumepb.Operation_OPERATION_RECEIVE))
 }
 
+// salvages reports whether a backup may lack data. The search for an intact one accepts no damage.
+func (h *chains) salvages(id string) bool { return h.from.AcceptDamage && id == h.from.Backup }
+
 // requestFor returns a request that names the volume's state in a backup.
 func (h *chains) requestFor(b api.Backup, operation volumepb.Operation) *volumepb.Request {
 	state, _ := b.Volume(h.from.Volume)
@@ -407,6 +412,7 @@ func (h *chains) requestFor(b api.Backup, operation volumepb.Operation) *volumep
 	request.Operation = operation
 	request.Content, _ = hex.DecodeString(state.Content) // an invalid one matches nothing
 	request.Size, request.DiskSize = state.Bytes, state.DiskSize
+	request.AcceptDamage = h.salvages(b.ID)
 	return request
 }
 
@@ -434,9 +440,14 @@ func (h *chains) open(id string) (*chainReader, error) {
 		return nil, err
 	}
 
+	request := api.BackupChain
+	if h.salvages(id) {
+		request = api.BackupSalvage
+	}
+
 	var chain *chainReader
 	open := func() error {
-		reply, err := c.session.Dialer.OpenBackup(VolumeCellID(h.from.Cell), api.BackupChain, id+"/"+h.from.Volume)
+		reply, err := c.session.Dialer.OpenBackup(VolumeCellID(h.from.Cell), request, id+"/"+h.from.Volume)
 		if err != nil {
 			return err
 		}

@@ -29,7 +29,7 @@ func (t Target) diskBackup(c *volumeClient, from Source) (*chains, error) {
 func (h *chains) prepareDisk() (needed uint64, err error) {
 	reply, err := h.send(h.backups[0])
 	if err == nil && !reply.Found {
-		h.target.app.Talk("the backup of %s is intact, and will be downloaded again while the workloads are stopped, "+
+		h.target.app.Talk("the backup of %s has been checked, and will be downloaded again while the workloads are stopped, "+
 			"because the host keeps no copy", h.from.Volume)
 	}
 	return reply.GetNeeded(), h.withDamage(reply, err)
@@ -63,7 +63,12 @@ func (h *chains) withDamage(reply *volumepb.Reply, err error) error {
 	if state, _ := h.backups[0].Volume(h.from.Volume); state.DiskSize == 0 {
 		return exit.Errorf(exit.Failed, "%w", h.damaged(err, reply.Verified))
 	}
-	return exit.Errorf(exit.Failed, "%w", h.damagedDisk(err, reply.Fallback))
+
+	err = exit.Errorf(exit.Failed, "%w", h.damagedDisk(err, reply.Fallback))
+	if h.from.AcceptDamage {
+		return err
+	}
+	return exit.WithLine(err, "  To get the undamaged files of this backup, follow the steps that `colloid backups verify` prints.")
 }
 
 // damagedDisk is like damaged for a disk image. After each failure, the backup unit names the next backup that is worth a download.

@@ -216,7 +216,7 @@ restored. If the snapshot has any, the command exits with status 1 after the res
 
 	command.Flags().BoolVar(&noUndo, "no-undo", false, noUndoUsage)
 	command.Flags().StringVar(&only, "only", "", "restore only the volume with this `NAME` in the workload's file")
-	command.Flags().BoolVar(&acceptsDamage, "accept-damage", false, "put zeros where the snapshot has lost blocks to damaged sectors")
+	command.Flags().BoolVar(&acceptsDamage, "accept-damage", false, "restore a synchronous volume without the blocks that its snapshot or backup has lost")
 	command.MarkFlagsMutuallyExclusive("only", "no-undo")
 	command.MarkFlagsMutuallyExclusive("only", "accept-damage")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")

@@ -122,7 +122,10 @@ func backupAge(status *api.Status, v *api.VolumeStatus) string {
 	age := output.Duration(int64(max(0, time.Since(v.LastBackup).Seconds())))
 	isStretched := !slices.ContainsFunc(status.Backups, func(h api.BackupHost) bool { return h.EverySeconds >= v.BackupSeconds })
 	if isStretched {
-		return age + " (every " + output.Duration(int64(v.BackupSeconds)) + ")"
+		age += " (every " + output.Duration(int64(v.BackupSeconds)) + ")"
+	}
+	if !v.BackupVerified.IsZero() {
+		age += ", checked " + output.Duration(int64(max(0, time.Since(v.BackupVerified).Seconds()))) + " ago"
 	}
 	return age
 }

@@ -3,8 +3,8 @@ package api
 // Alarms about backups.
 var (
 	AlarmBackupDamaged = defineAlarm("backup-damaged",
-		"The weekly check has found damage in a backup repository, in one volume's backup, or in a volume's file system.",
-		"For the repository, run `restic check`. For a file system, run `colloid volumes fsck`. No backup expires until a check passes.")
+		"A check has found damage in a backup repository, in one volume's backup, or in a volume's file system.",
+		"Run `colloid backups verify`, which prints the steps of the repair. For a file system, run `colloid volumes fsck`.")
 
 	AlarmBackupFailing = defineAlarm("backup-failing",
 		"A host's last backup has failed, or its backup service is not running.",

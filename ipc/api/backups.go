@@ -30,6 +30,10 @@ const (
 	// BackupChain is like BackupRead for a volume, but returns the archive and the differences that lead to the volume's state,
 	// as volumepb.Delta records. For a volume with a DiskSize, it returns the disk image as volumepb.Blocks records.
 	BackupChain = "chain"
+	// BackupSalvage is like BackupChain, but a disk image may lack the data that a repair of the repository has removed.
+	BackupSalvage = "salvage"
+	// BackupVerify needs write access. It reads the whole repository, and returns a BackupVerification (JSON).
+	BackupVerify = "verify"
 	// BackupDigest needs write access, but no admin's signature. Its argument is the ID of a backup. It returns the SHA-256 of
 	// the definitions without their final newline (a JSON string, in hexadecimal).
 	BackupDigest = "digest"
@@ -90,6 +94,10 @@ type BackupHost struct {
 	// Problem is why the last attempt failed, and Damage why the last check of the repository did.
 	Problem string `json:"problem,omitempty"`
 	Damage  string `json:"damage,omitempty"`
+	// OldDamage describes damage that affects only earlier backups than the newest.
+	OldDamage string `json:"old_damage,omitempty"`
+	// Requested is set while an operator waits for a backup by this host.
+	Requested bool `json:"requested,omitempty"`
 	// Only the unit's reports contain Volumes; status has VolumeStatus.LastBackup and BackupSeconds instead.
 	Volumes map[string]BackupProgress `json:"volumes,omitempty"`
 }
@@ -99,13 +107,36 @@ type BackupProgress struct {
 	Last time.Time `json:"last"` // see VolumeStatus.LastBackup
 	// First is the time of the volume's oldest backup that has no known damage, or zero.
 	First time.Time `json:"first,omitzero"`
+	// Verified is as VolumeStatus.BackupVerified.
+	Verified time.Time `json:"verified,omitzero"`
 }
+
+// BackupVerification is the result of reading a whole repository.
+type BackupVerification struct {
+	// Backups are those that were read, newest first.
+	Backups []Backup `json:"backups"`
+	// Problem is the first error that restic has found, if any.
+	Problem string `json:"problem,omitempty"`
+}
+
+// BackupRepairSteps is the remedy for a damaged repository. The order matters: the full backup uploads the lost data again if the
+// volumes still have it, which heals the earlier backups, whereas repairing the snapshots gives that data up.
+const BackupRepairSteps = "With restic 0.17 or later, run `restic check --read-data`, and the `restic repair packs` or " +
+	"`restic repair index` that it suggests. Then run `colloid backups now --full`. " +
+	"Only then run `restic repair snapshots --forget`, and finally `colloid backups verify`."
+
+// BackupRestorePrefix, followed by the ID of a backup, is the Release.Summary of a completed restore from that backup.
+const BackupRestorePrefix = "restore from backup "
+
+// IsFromBackup reports whether the release has completed a restore from a backup.
+func (r Release) IsFromBackup() bool { return strings.HasPrefix(r.Summary, BackupRestorePrefix) }
 
 // BackupTurn answers CodeBackupSync.
 type BackupTurn struct {
 	Cluster      string `json:"cluster"` // as in CellSelf
 	HasWorkloads bool   `json:"has_workloads"`
 	Granted      bool   `json:"granted"` // a waiting unit may begin
+	IsAwaited    bool   `json:"awaited"` // see BackupHost.Requested; it holds for some host
 }
 
 // Backup is one copy of a cluster's definitions and volumes.
@@ -125,6 +156,10 @@ type Backup struct {
 	Missing []string `json:"missing,omitempty"`
 	// Incomplete names the projects that need one of those.
 	Incomplete []string `json:"incomplete,omitempty"`
+	// Damaged names the volumes and files that a check has found to be unreadable or wrong.
+	Damaged []string `json:"damaged,omitempty"`
+	// Restored names the projects, and their volumes, that the cluster had completely restored from a backup by then.
+	Restored []string `json:"restored,omitempty"`
 }
 
 // HasIntact reports whether the backup has all workloads and volumes of a project.

@@ -84,6 +84,8 @@ type VolumeStatus struct {
 	// interval of its backups.
 	LastBackup    time.Time `json:"last_backup,omitzero"`
 	BackupSeconds uint32    `json:"backup_seconds,omitempty"`
+	// BackupVerified is when a whole full backup of the volume was last read, or zero.
+	BackupVerified time.Time `json:"backup_verified,omitzero"`
 	// Losses lists every period whose writes a change of owner has discarded, oldest first.
 	Losses []VolumeLoss `json:"losses,omitempty"`
 }

@@ -35,6 +35,11 @@ func (c checksum) add(offset int64, data []byte) {
 	c.Write(data)
 }
 
+func (c checksum) addLoss(r Range) {
+	c.add(r.Offset, nil)
+	c.add(r.Length, nil)
+}
+
 // Writer writes a stream.
 type Writer struct {
 	output   *bufio.Writer
@@ -66,6 +71,12 @@ func (w *Writer) Put(offset int64, data []byte) error {
 	return nil
 }
 
+// Lose announces that some blocks may be zeros or out of date. Only ReadSalvaged accepts such a stream.
+func (w *Writer) Lose(r Range) error {
+	w.checksum.addLoss(r)
+	return w.send(&volumepb.Blocks{Offset: r.Offset, Lost: r.Length})
+}
+
 // Finish completes the stream.
 func (w *Writer) Finish() error { return w.send(&volumepb.Blocks{Checksum: w.checksum.Sum(nil)}) }
 
@@ -93,6 +104,11 @@ func (e *DamageError) Error() string {
 // Read passes the records of an untrusted stream to visit, and returns the blocks that they cover. The image is verified only once
 // Read has succeeded. An error is either that of visit or a *DamageError.
 func Read(stream io.Reader, size int64, visit func(offset int64, data []byte) error) (Set, error) {
+	return ReadSalvaged(stream, size, nil, visit)
+}
+
+// ReadSalvaged is like Read, but adds the blocks that the sender has lost to a set. If that is nil, a loss is an error.
+func ReadSalvaged(stream io.Reader, size int64, lost Set, visit func(offset int64, data []byte) error) (Set, error) {
 	input := bufio.NewReaderSize(stream, 2*recordMax)
 	covered, sum := Set{}, newChecksum(size)
 
@@ -100,6 +116,7 @@ func Read(stream io.Reader, size int64, visit func(offset int64, data []byte) er
 		record := &volumepb.Blocks{}
 		err := volumepb.ReadDelimited(input, 2*recordMax, record)
 		place := Range{record.Offset, int64(len(record.Data))}
+		loss := Range{record.Offset, record.Lost}
 
 		switch {
 		case err == io.EOF:
@@ -110,6 +127,12 @@ func Read(stream io.Reader, size int64, visit func(offset int64, data []byte) er
 			damage.Cause = errors.New("the image does not match its checksum")
 		case len(record.Checksum) > 0:
 			return covered, nil
+		case lost != nil && loss.Fits(min(size, ImageMax)):
+			lost.Add(loss)
+			sum.addLoss(loss)
+			continue
+		case loss.Length != 0:
+			damage.Cause = fmt.Errorf("the blocks at byte %d are lost", loss.Offset)
 		case place.Length == 0:
 			damage.Fallback = record.Fallback
 			continue

@@ -1673,6 +1673,7 @@ type Blocks struct {
 	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	Checksum      []byte                 `protobuf:"bytes,3,opt,name=checksum,proto3" json:"checksum,omitempty"` // ends the image
 	Fallback      string                 `protobuf:"bytes,4,opt,name=fallback,proto3" json:"fallback,omitempty"` // the image cannot be completed; see Reply
+	Lost          int64                  `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`        // instead of data: so many bytes may be zeros or out of date, because the backup is damaged
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1733,6 +1734,13 @@ func (x *Blocks) GetFallback() string {
 		return x.Fallback
 	}
 	return ""
+}
+
+func (x *Blocks) GetLost() int64 {
+	if x != nil {
+		return x.Lost
+	}
+	return 0
 }
 
 // Part is a part of a chunk: new data, and then a range of a chunk of the previous snapshot. Either may be empty.
@@ -2972,12 +2980,13 @@ const file_volume_proto_rawDesc = "" +
 	"\x04base\x18\x02 \x01(\fR\x04base\x12*\n" +
 	"\x05parts\x18\x03 \x03(\v2\x14.colloid.volume.PartR\x05parts\x12\x18\n" +
 	"\aarchive\x18\x04 \x01(\fR\aarchive\x12\x10\n" +
-	"\x03end\x18\x05 \x01(\bR\x03end\"l\n" +
+	"\x03end\x18\x05 \x01(\bR\x03end\"\x80\x01\n" +
 	"\x06Blocks\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x1a\n" +
 	"\bchecksum\x18\x03 \x01(\fR\bchecksum\x12\x1a\n" +
-	"\bfallback\x18\x04 \x01(\tR\bfallback\"`\n" +
+	"\bfallback\x18\x04 \x01(\tR\bfallback\x12\x12\n" +
+	"\x04lost\x18\x05 \x01(\x03R\x04lost\"`\n" +
 	"\x04Part\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x14\n" +
 	"\x05chunk\x18\x02 \x01(\fR\x05chunk\x12\x16\n" +

@@ -26,9 +26,10 @@ func (d *Daemon) bindBackups() {
 
 func (b *backupStreams) serve(request *stream.Stream) {
 	b.dropAbandoned()
-	isHarmless := request.Name() == api.BackupList || request.Name() == api.BackupNow || request.Name() == api.BackupDigest
+	isHarmless := slices.Contains([]string{api.BackupList, api.BackupNow, api.BackupVerify, api.BackupDigest}, request.Name())
+	readsData := slices.Contains([]string{api.BackupRead, api.BackupChain, api.BackupSalvage}, request.Name())
 	switch {
-	case !isHarmless && request.Name() != api.BackupRead && request.Name() != api.BackupChain:
+	case !isHarmless && !readsData:
 		request.Reject(stream.ReasonNotFound)
 	case !isHarmless && !b.mayRestore(request.Peer()): // a backup has the secrets in plaintext
 		request.Reject(stream.ReasonRefused)

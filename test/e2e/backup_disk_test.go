@@ -453,7 +453,7 @@ func TestBackupsGoOnDuringASlowCheck(t *testing.T) {
 	f.countTo(1)
 	f.configure(f.destination, backupPassword, "every 5s", "check_every 1s")
 
-	_, restic := f.awaitRestic("--read-data-subset")
+	_, restic := f.awaitRestic("check\x00--quiet\x00--no-lock")
 	f.must(unix.Kill(restic, unix.SIGSTOP))
 	defer unix.Kill(restic, unix.SIGCONT)
 

@@ -87,6 +87,7 @@ type stagedDisk struct {
 	file      *os.File   // has the differing blocks at their own offsets; nil if they do not fit
 	differing blocks.Set // from the snapshot
 	covered   blocks.Set // all blocks that are not zeros
+	lost      blocks.Set // see blocks.ReadSalvaged
 
 	size, differingBytes int64
 }
@@ -95,7 +96,7 @@ type stagedDisk struct {
 func (s *stagedDisk) receive(stream io.Reader, size int64, snapshot io.ReaderAt, fits func() bool) (err error) {
 	s.size = size
 	s.differing = blocks.Set{}
-	s.covered, err = blocks.Read(stream, size, func(offset int64, data []byte) error {
+	s.covered, err = blocks.ReadSalvaged(stream, size, s.lost, func(offset int64, data []byte) error {
 		for _, run := range differingBlocks(snapshot, offset, data) {
 			s.differing.Add(run)
 			s.differingBytes += run.Length
@@ -151,9 +152,9 @@ func (s *stagedDisk) apply(device blockDevice, snapshot io.ReaderAt, changed blo
 	return finishImage(device, s.covered, s.size)
 }
 
-// writeStream gives a device the image in a stream.
-func writeStream(device blockDevice, stream io.Reader, size int64) error {
-	covered, err := blocks.Read(stream, size, func(offset int64, data []byte) error { return writeDiffering(device, offset, data) })
+// writeStream gives a device the image in a stream. For lost, see blocks.ReadSalvaged.
+func writeStream(device blockDevice, stream io.Reader, size int64, lost blocks.Set) error {
+	covered, err := blocks.ReadSalvaged(stream, size, lost, func(offset int64, data []byte) error { return writeDiffering(device, offset, data) })
 	if err != nil {
 		return err
 	}

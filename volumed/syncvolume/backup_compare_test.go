@@ -73,7 +73,7 @@ func TestARestoreWritesOnlyTheBlocksThatDiffer(t *testing.T) {
 		if fits {
 			err = staged.apply(device, snapshot, changed)
 		} else {
-			err = writeStream(device, stream(), size)
+			err = writeStream(device, stream(), size, nil)
 		}
 		if isEqual := bytes.Equal(device.data, deviceOf(saved).data); err != nil || !isEqual || device.written != 3 {
 			t.Errorf("with kept blocks = %v: %v, %d blocks written, equal = %v", fits, err, device.written, isEqual)

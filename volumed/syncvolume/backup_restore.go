@@ -45,6 +45,14 @@ func (p *preparedDisk) needed() int64 { return p.differingBytes + p.differingByt
 // only the image's files, because its free blocks can contain data that the copy must not see.
 func restoresBlocks(q *volumepb.Request) bool { return q.DiskSize != 0 && q.Project == "" }
 
+// acceptedLoss returns the set for the blocks that a backup has lost, or nil if the request accepts no loss.
+func acceptedLoss(q *volumepb.Request) blocks.Set {
+	if !q.AcceptDamage {
+		return nil
+	}
+	return blocks.Set{}
+}
+
 // serveDiskRestore answers the requests for which restoresBlocks is true.
 func (g *group) serveDiskRestore(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
 	if !blocks.ValidImageSize(q.DiskSize) {
@@ -73,6 +81,7 @@ func (g *group) serveDiskRestore(ctx context.Context, conn *volumepb.Conn, q *vo
 // receiveDisk verifies a disk image and checks for space, while the workloads and the volume's snapshots go on.
 func (g *group) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
 	p := &preparedDisk{content: q.Content}
+	p.lost = acceptedLoss(q)
 	err := g.do(ctx, func(ctx context.Context, _ *volumepb.History) error {
 		g.dropPrepared()
 		taken, err := g.snapshot(ctx, volume.Scheduled)
@@ -194,14 +203,19 @@ func (g *group) restoreDisk(ctx context.Context, conn *volumepb.Conn, q *volumep
 		needed = g.prepared.needed()
 	}
 
-	err := g.importBlocks(ctx, q, q.DiskSize, needed, func(device *holder.Session) error {
+	lost := acceptedLoss(q)
+	if !q.Streamed {
+		lost = g.prepared.lost
+	}
+
+	err := g.importBlocks(ctx, q, q.DiskSize, needed, lost, func(device *holder.Session) error {
 		if !q.Streamed {
 			return g.applyStaged(ctx, device)
 		}
 		if err := g.freeSurplus(device, q); err != nil {
 			return err
 		}
-		return archive.WithDiskStream(conn, result, func(stream io.Reader) error { return writeStream(device, stream, q.DiskSize) })
+		return archive.WithDiskStream(conn, result, func(stream io.Reader) error { return writeStream(device, stream, q.DiskSize, lost) })
 	})
 	if !volume.IsTemporary(err) {
 		g.dropPrepared()

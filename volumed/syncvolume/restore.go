@@ -12,6 +12,7 @@ import (
 
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/archive"
 	"colloid.net/volumed/cas"
@@ -368,8 +369,10 @@ func addVolumes(root string, write func(tree string) error) error {
 	return os.Remove(tree)
 }
 
-// importBlocks lets write turn the device into another file system of size bytes, by changing up to needed bytes.
-func (g *group) importBlocks(ctx context.Context, q *volumepb.Request, size, needed int64, write func(*holder.Session) error) error {
+// importBlocks lets write turn the device into another file system of size bytes, by changing up to needed bytes. Afterwards,
+// lost has the blocks that write could not provide.
+func (g *group) importBlocks(ctx context.Context, q *volumepb.Request, size, needed int64, lost blocks.Set,
+	write func(*holder.Session) error) error {
 	return g.replace(ctx, q, size, needed, func(d *device) error {
 		if err := d.call(write); err != nil {
 			return err
@@ -390,7 +393,12 @@ func (g *group) importBlocks(ctx context.Context, q *volumepb.Request, size, nee
 			g.replica.NoteIncomplete("the damaged parts of the backup's file system; check the data")
 		}
 
-		return d.attach(func(root string) error { return archive.ArrangeTree(root, q) })
+		return d.attach(func(root string) error {
+			if len(lost) > 0 {
+				g.replica.NoteIncomplete(snapshot.DescribeLoss(ctx, root, lost))
+			}
+			return archive.ArrangeTree(root, q)
+		})
 	})
 }
 

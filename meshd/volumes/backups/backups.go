@@ -39,10 +39,11 @@ const (
 
 // Subjects of the keys.
 const (
-	hostSubject    = "host"    // api.BackupHost, without the fields below
-	problemSubject = "problem" // text
-	damageSubject  = "damage"  // text
-	volumePrefix   = "v-"      // by volume: api.BackupProgress
+	hostSubject      = "host"       // api.BackupHost, without the fields below
+	problemSubject   = "problem"    // text
+	damageSubject    = "damage"     // text
+	oldDamageSubject = "old-damage" // text
+	volumePrefix     = "v-"         // by volume: api.BackupProgress
 )
 
 // Bodies opens the secrets and files of workloads.
@@ -169,6 +170,7 @@ func (c *Controller) sync(payload []byte, reply func(controller.Response)) {
 
 	reply(controller.JSON(api.BackupTurn{
 		Cluster: fmt.Sprintf("%016x", c.host.Self().Cluster), HasWorkloads: len(c.workloads) > 0, Granted: c.hasTurn(),
+		IsAwaited: c.isAwaited(),
 	}))
 }
 
@@ -179,6 +181,7 @@ func (c *Controller) publish(report api.BackupHost) {
 		values[hostSubject] = string(encodeHost(report))
 		values[problemSubject] = truncate(report.Problem, wire.ValueMax)
 		values[damageSubject] = truncate(report.Damage, wire.ValueMax)
+		values[oldDamageSubject] = truncate(report.OldDamage, wire.ValueMax)
 		names := slices.Sorted(maps.Keys(report.Volumes))
 
 		for _, name := range names[:min(len(names), volumesMax)] {
@@ -205,7 +208,7 @@ func (c *Controller) publish(report api.BackupHost) {
 
 func encodeHost(h api.BackupHost) []byte {
 	record := api.BackupHost{Destination: truncate(h.Destination, destinationMax), State: h.State, Last: h.Last, Overdue: h.Overdue,
-		EverySeconds: h.EverySeconds, OverdueProjects: truncate(h.OverdueProjects, projectsMax)}
+		EverySeconds: h.EverySeconds, OverdueProjects: truncate(h.OverdueProjects, projectsMax), Requested: h.Requested}
 	value, err := json.Marshal(record)
 	if err != nil || len(value) > wire.ValueMax {
 		return []byte(`{"destination":"unknown","state":"down"}`)
@@ -228,12 +231,23 @@ func (c *Controller) hostOf(cell wire.CellID) (h api.BackupHost, ok bool) {
 	h.Cell = cell.String()
 	h.Problem = records[problemSubject]
 	h.Damage = records[damageSubject]
+	h.OldDamage = records[oldDamageSubject]
 	h.Volumes = nil // encodeHost never writes this field: each volume has a record of its own
 	if member.State == schema.Dead {
 		h.State = api.BackupDown
 	}
 
 	return h, true
+}
+
+// isAwaited reports whether an operator waits for a backup by any host.
+func (c *Controller) isAwaited() bool {
+	for cell := range c.records {
+		if h, ok := c.hostOf(cell); ok && h.Requested && h.State != api.BackupDown {
+			return true
+		}
+	}
+	return false
 }
 
 // hasTurn reports whether the local unit may begin. Of those that wait, the lowest cell ID goes first.

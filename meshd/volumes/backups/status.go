@@ -32,13 +32,18 @@ func (c *Controller) Status(status *api.Status) {
 		status.Alarms = append(status.Alarms, c.hostAlarms(cell, h)...)
 		for i := range status.Volumes {
 			v := &status.Volumes[i]
-			if progress := c.progressOf(cell, v.Name); progress.Last.After(v.LastBackup) {
+			progress := c.progressOf(cell, v.Name)
+			if progress.Verified.After(v.BackupVerified) {
+				v.BackupVerified = progress.Verified
+			}
+			if progress.Last.After(v.LastBackup) {
 				v.LastBackup = progress.Last
 				v.BackupSeconds = max(h.EverySeconds, limitOf(v))
 			}
 		}
 	}
 
+	status.Alarms = append(status.Alarms, damageAlarms(status.Backups)...)
 	if len(providers) > 0 {
 		status.Protections = append(status.Protections, api.Protection{Name: api.ProtectionBackups, Cells: providers})
 	}
@@ -126,16 +131,36 @@ func limitOf(v *api.VolumeStatus) uint32 {
 	return 0
 }
 
-// hostAlarms returns the alarms about one host's backups: a damaged repository, and a unit that is down or failing.
-func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []api.Alarm) {
-	if h.Damage != "" {
+// damageAlarms returns one alarm for each destination with damage, although all its hosts may report that.
+func damageAlarms(hosts []api.BackupHost) (alarms []api.Alarm) {
+	isReported := map[string]bool{}
+	for _, h := range hosts {
+		if h.Damage == "" || isReported[h.Destination] {
+			continue
+		}
+
+		isReported[h.Destination] = true
 		alarms = append(alarms, api.AlarmBackupDamaged.Critical(
 			"backups in "+h.Destination+" failed their check on "+h.Cell+": "+h.Damage,
-			"If the repository is damaged, run `restic check` and follow its advice. "+
-				"For a volume's file system, use `colloid volumes fsck VOLUME`. "+
-				"No backup expires until a check passes.").ForItem(h.Destination))
+			"Run `colloid backups verify`, which prints the steps of the repair. "+
+				"For a volume's file system, use `colloid volumes fsck VOLUME`.").ForItem(h.Destination))
 	}
 
+	for _, h := range hosts {
+		if h.OldDamage == "" || isReported[h.Destination] {
+			continue
+		}
+
+		isReported[h.Destination] = true
+		alarms = append(alarms, api.AlarmBackupDamaged.Warning("earlier backups in "+h.Destination+" are damaged: "+h.OldDamage,
+			"Run `colloid backups verify`, which prints the steps of the repair. "+
+				"If the data is lost for good, this alarm stays until those backups expire.").ForItem(h.Destination))
+	}
+	return alarms
+}
+
+// hostAlarms returns the alarm about a backup unit that is down or failing.
+func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []api.Alarm) {
 	member, _ := c.host.Member(cell)
 	switch {
 	case member.State == schema.Dead: // that has an alarm of its own

@@ -94,7 +94,10 @@ func (t triage) recoveryHint() string {
 		return hint + t.salvageHint() + " `" + cmdline.Format("colloid volumes promote %s", t.name) +
 			"` would continue from a mixture of old and new data."
 	}
-	return hint + t.salvageHint()
+
+	// A damaged replica may be the last copy, so this advice does not lead to its removal.
+	return hint + fmt.Sprintf("If `%s` lists a backup, `colloid restore PROJECT` brings the data back; "+
+		"see \"All replicas of a volume are lost\" in the backup reference. ", cmdline.Format("colloid backups ls %s", t.name)) + t.salvageHint()
 }
 
 // salvageHint says how to get the data of a volume that no replica can continue.
@@ -107,10 +110,10 @@ func (t triage) salvageHint() string {
 // backupHint says how to get a volume back from a backup. Only a volume whose reachable replicas have no data may get this
 // advice, because it deletes them.
 func (t triage) backupHint() string {
-	return fmt.Sprintf("If the hosts are lost for good, export any snapshot that you need from `%s`, "+
-		"and check that `%s` lists a backup. Replace the hosts, and delete the workloads. "+
+	return fmt.Sprintf("If the hosts are lost for good, "+
+		"check that `%s` lists a backup. Replace the hosts, and delete the workloads. "+
 		"Run `%s`, which discards the lost hosts' copies too. Then run `colloid restore PROJECT`.",
-		cmdline.Format("colloid volumes history %s", t.name), cmdline.Format("colloid backups ls %s", t.name),
+		cmdline.Format("colloid backups ls %s", t.name),
 		cmdline.Format("colloid volumes rm %s", t.name))
 }
 

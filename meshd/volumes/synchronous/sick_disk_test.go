@@ -262,11 +262,11 @@ func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
 		"all are damaged":               {damaged(1, true), damaged(2, true), []string{promote}},
 		"the last one is damaged":       {damaged(1, true), nil, []string{bringBack, promote}},
 		"it has lost its name":          {nameless, damaged(2, false), []string{promote}},
-		"all are beyond rescue":         {damaged(1, false), damaged(2, false), []string{export}},
-		"all disks fail":                {closed, closed, []string{repair, export}},
+		"all are beyond rescue":         {damaged(1, false), damaged(2, false), []string{export, restore}},
+		"all disks fail":                {closed, closed, []string{repair, export, restore}},
 		"the last one is in a copy":     {copying, nil, []string{bringBack, export, promote}},
 		"the last one is new":           {&blockpb.Status{Group: testGroup, Volume: testVolume}, nil, []string{bringBack, remove, restore}},
-		"the last one is beyond rescue": {damaged(1, false), nil, []string{bringBack, export}},
+		"the last one is beyond rescue": {damaged(1, false), nil, []string{bringBack, export, restore}},
 	} {
 		c := newCell(t, 3)
 		c.settle(1)
