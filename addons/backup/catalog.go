@@ -58,7 +58,7 @@ const (
 type link struct {
 	piece piece
 	from  string // the ID of the entry with the previous piece; empty for the first
-	// segmentBytes is the share of api.BackupVolume.Added that belongs to a new checkpoint.
+	// segmentBytes is the share of api.BackupVolume.Added that belongs to a new checkpoint or standalone difference.
 	segmentBytes uint64
 
 	// parseCatalog derives these from the whole chain.
@@ -131,7 +131,7 @@ func parseVolumeTag(text string) (api.BackupVolume, link) {
 	return v, link{piece: piece(fields[5]), from: fields[6], segmentBytes: min(uint64(number(8)), v.Added)}
 }
 
-// entry is a backup and the snapshots that hold it, or else a manifest, a part or a list of findings.
+// entry is a backup and the snapshots that hold it, or else a manifest, a part, a standalone difference or a list of findings.
 type entry struct {
 	api.Backup
 	links       map[string]link // by volume
@@ -141,7 +141,7 @@ type entry struct {
 
 	snapshots   map[string]string // IDs by file name
 	interrupted bool              // it is not a finished backup
-	checkpoint  checkpoint        // zero unless it is a manifest
+	checkpoint  checkpoint        // zero unless it is a manifest or a standalone difference
 
 	verdicts   map[string]verdict // by file name
 	findings   []string           // the tags of its findingsFile
@@ -230,8 +230,12 @@ func parseCatalog(listing []byte) (catalog, error) {
 		switch file {
 		case findingsFile:
 			e.findings = s.Tags
+		case differencesFile:
+			if len(s.values(tagVolume)) > 0 {
+				e.describeUpload(s)
+			}
 		case manifestFile:
-			e.describeManifest(s)
+			e.describeUpload(s)
 		case api.BackupDefinitions, workloadsFile:
 			e.Full = file == api.BackupDefinitions
 			e.describe(s)
@@ -303,26 +307,41 @@ func (e *entry) chain(name string, byID map[string]*entry) (pieces []*entry) {
 
 // noteLostVolumes moves the volumes whose chains are broken to Missing, and completes the links of the others.
 func (e *entry) noteLostVolumes(byID map[string]*entry) {
+	if e.isStandalone() {
+		e.completeLink(e.checkpoint.Name, byID)
+	}
+
 	var intact []api.BackupVolume
 	for _, v := range e.Volumes {
-		pieces := e.chain(v.Name, byID)
-		if pieces == nil {
+		if e.completeLink(v.Name, byID) {
+			intact = append(intact, v)
+		} else {
 			e.Missing = append(e.Missing, v.Name)
-			continue
 		}
-
-		l := e.links[v.Name]
-		l.origin = pieces[0]
-		for _, later := range pieces[1:] {
-			difference, _ := later.Volume(v.Name)
-			l.spent += difference.Added - later.links[v.Name].segmentBytes
-		}
-
-		e.links[v.Name] = l
-		intact = append(intact, v)
 	}
 
 	e.Volumes = intact
+}
+
+// completeLink derives the rest of a volume's link, and reports whether its chain has all pieces.
+func (e *entry) completeLink(name string, byID map[string]*entry) bool {
+	pieces := e.chain(name, byID)
+	if pieces == nil {
+		return false
+	}
+
+	l := e.links[name]
+	l.origin = pieces[0]
+	for _, later := range pieces[1:] {
+		difference, isInBackup := later.Volume(name)
+		if !isInBackup {
+			difference = later.checkpoint.BackupVolume
+		}
+		l.spent += difference.Added - later.links[name].segmentBytes
+	}
+
+	e.links[name] = l
+	return true
 }
 
 // incompleteProjects returns the projects that need a missing part, in order.

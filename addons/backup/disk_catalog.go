@@ -2,6 +2,7 @@ package backup
 
 import (
 	"slices"
+	"strconv"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -15,12 +16,13 @@ const (
 	tagBased    = "based=" // when the base began, in RFC 3339
 )
 
-// checkpoint describes a manifest.
+// checkpoint describes a manifest, or a standalone difference, which has no parts.
 type checkpoint struct {
 	api.BackupVolume
 	parts     []string // all that it needs
 	baseParts []string // those that later checkpoints may use
 	based     time.Time
+	outdated  uint64 // the bytes of the segments that the base lacks
 }
 
 // isBase reports whether the checkpoint, which began at the given time, has read all of its segments itself.
@@ -40,8 +42,8 @@ func (c *checkpoint) tags(id string, kind piece, began time.Time) []string {
 	return tags
 }
 
-// describeManifest reverses checkpoint.tags.
-func (e *entry) describeManifest(s snapshot) {
+// describeUpload reverses checkpoint.tags.
+func (e *entry) describeUpload(s snapshot) {
 	e.Time = s.timeOf(tagStarted)
 	e.Finished = s.Time.UTC()
 
@@ -51,11 +53,18 @@ func (e *entry) describeManifest(s snapshot) {
 		e.checkpoint = checkpoint{BackupVolume: v, baseParts: s.values(tagBasePart), based: s.timeOf(tagBased)}
 		e.checkpoint.parts = slices.Concat(e.checkpoint.baseParts, s.values(tagPart))
 	}
+
+	if !e.checkpoint.isBase(e.Time) {
+		e.checkpoint.outdated = e.checkpoint.Added
+	}
+	for _, text := range s.values(tagOutdated) {
+		e.checkpoint.outdated, _ = strconv.ParseUint(text, 10, 64) // it is only an estimate
+	}
 }
 
-// isOfCheckpoint reports whether the entry is a manifest or a part, rather than a backup.
-func (e *entry) isOfCheckpoint() bool {
-	return e.snapshots[manifestFile] != "" || e.snapshots[segmentsFile] != ""
+// isUploaded reports whether the entry is a manifest, a part or a standalone difference, rather than a backup.
+func (e *entry) isUploaded() bool {
+	return e.snapshots[manifestFile] != "" || e.snapshots[segmentsFile] != "" || e.isStandalone()
 }
 
 // hasAllParts reports whether the entry is a manifest none of whose parts has been removed.

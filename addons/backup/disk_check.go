@@ -58,7 +58,13 @@ func compareSample(ctx context.Context, from storage, known catalog, s state, d 
 		return err
 	}
 
-	changed, err := d.changes(pieces[0].checkpoint.Content)
+	// The volume keeps the snapshot of the last day, which need not be that of the checkpoint.
+	day := pieces[0]
+	for i := 1; i < len(pieces) && pieces[i].isStandalone(); i++ {
+		day = pieces[i]
+	}
+
+	changed, err := d.changes(day.checkpoint.Content)
 	if err != nil {
 		return fmt.Errorf("list the blocks changed since the full backup: %w", err)
 	}

@@ -164,7 +164,11 @@ func writeDifference(archive *tar.Writer, volume string, d disk, base string) (w
 	if err != nil {
 		return 0, sourceError{err}
 	}
+	return writeChanges(archive, volume, d, changed)
+}
 
+// writeChanges is like writeDifference for the given blocks.
+func writeChanges(archive *tar.Writer, volume string, d disk, changed blocks.Set) (written uint64, err error) {
 	// A database changes many short runs, so they are requested in batches.
 	var batch []blocks.Range
 	var batchBytes int64

@@ -1,62 +1,51 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 )
 
-// uploadWait is how long a backup waits for the checkpoints that it has begun.
+// uploadWait is how long a backup waits for the uploads that it has begun.
 const uploadWait = time.Minute
 
 var (
-	errUploading = errors.New("a complete copy of it is still being uploaded")
+	errUploading = errors.New("its data is still being uploaded")
 	// errDeferred ends a requested backup that needs a slow upload. Scheduled backups go on until the request is repeated.
 	errDeferred = errors.New("the backup is waiting for an upload")
 )
 
-// planDisks decides what to store of the synchronous volumes, and has their checkpoints saved.
+// planDisks decides what to store of the synchronous volumes, and has their checkpoints and their large changes saved.
 func (j *job) planDisks(ctx context.Context, disks []*capture, destination uint64) error {
 	if _, err := j.refresh(ctx, disks); err != nil {
 		return err
 	}
 
-	var awaited []*upload
-	uploads := map[*capture]*upload{}
-	for _, c := range disks {
-		if !j.needsCheckpoint(c) {
-			continue
-		}
-		if j.isUploadElsewhere && c.Bytes >= largeVolume {
-			uploads[c] = nil // like one that has not ended
-			continue
+	// The size of a volume's changes depends on whether its checkpoint is ready.
+	for _, start := range []uploadStarter{j.startCheckpoint, j.startLargeChange} {
+		round := &uploadRound{destination: destination, needed: map[*capture]*upload{}}
+		for _, c := range disks {
+			if c.err == nil {
+				start(ctx, c, round)
+			}
 		}
 
-		u, isNew := j.startUpload(ctx, c, destination)
-		uploads[c] = u
-		if isNew {
-			awaited = append(awaited, u)
-		}
-	}
-
-	if j.isRepeated {
-		awaitUploads(ctx, awaited) // deferring it again might never end
-	}
-	limited, cancel := context.WithTimeout(ctx, j.uploadWait)
-	defer cancel()
-	awaitUploads(limited, awaited)
-
-	ended, err := j.refresh(ctx, disks)
-	if err != nil {
-		return err
-	}
-
-	for c, u := range uploads {
-		if err := j.noteUpload(c, u, ended[u]); err != nil {
+		j.await(ctx, round.begun)
+		ended, err := j.refresh(ctx, disks)
+		if err != nil {
 			return err
 		}
+
+		for c, u := range round.needed {
+			if err := j.noteUpload(c, u, ended[u]); err != nil {
+				return err
+			}
+		}
 	}
+
 	for _, c := range disks {
 		if c.err == nil {
 			c.err = j.linkDisk(c)
@@ -65,17 +54,104 @@ func (j *job) planDisks(ctx context.Context, disks []*capture, destination uint6
 	return ctx.Err()
 }
 
-// noteUpload deals with a checkpoint that has failed or is not ready.
+// uploadRound has the uploads that a backup waits for together.
+type uploadRound struct {
+	destination uint64
+	needed      map[*capture]*upload // nil for one that is left to another host or a later backup
+	begun       []*upload            // by this backup
+}
+
+type uploadStarter func(context.Context, *capture, *uploadRound)
+
+// await waits for uploads for uploadWait, not counting the backup's rests.
+func (j *job) await(ctx context.Context, uploads []*upload) {
+	if j.isRepeated {
+		awaitUploads(ctx, uploads) // deferring it again might never end
+	}
+
+	deadline := time.Now().Add(j.uploadWait - j.pace.total())
+	for rested := time.Duration(-1); rested != j.pace.total(); {
+		rested = j.pace.total()
+		limited, cancel := context.WithDeadline(ctx, deadline.Add(rested))
+		awaitUploads(limited, uploads)
+		cancel()
+	}
+}
+
+// startCheckpoint begins a volume's new chain or its new day, if it needs one.
+func (j *job) startCheckpoint(ctx context.Context, c *capture, round *uploadRound) {
+	if !j.needsCheckpoint(c) {
+		return
+	}
+
+	// A large change that is on its way would be uploaded a second time.
+	from := j.origin(c)
+	isChanging := j.uploader.find(uploadKey{c.Name, true}) != nil && !j.isRepeated
+	if isChanging || (j.isUploadElsewhere && c.Bytes >= largeVolume) {
+		round.needed[c] = nil
+		return
+	}
+
+	work := j.newCheckpointer(c)
+	if j.mayExtendDays(from) && j.uploader.find(uploadKey{c.Name, false}) == nil {
+		e := j.estimate(ctx, c, from)
+		work.estimate = e
+		isMuchSmaller := e.checkpoint() > max(2*e.difference, j.largeDifference)
+		if isMuchSmaller && from.spent+e.difference < c.Bytes/2 {
+			work.from = from
+		}
+	}
+
+	in := laneSmall
+	if c.Bytes >= largeVolume {
+		in = laneLarge
+	}
+	if in == laneLarge && from.in != nil { // differences protect the volume meanwhile
+		work.pace = j.backgroundPace
+	}
+	j.startUpload(ctx, c, round, work, in)
+}
+
+// startLargeChange begins to upload a volume's changes, if they are too large for the shared archive.
+func (j *job) startLargeChange(ctx context.Context, c *capture, round *uploadRound) {
+	from := j.origin(c)
+	e := j.estimate(ctx, c, from)
+	c.isLarge = e.difference >= j.largeDifference
+	if !c.isLarge || (j.Requested && j.unusedUpload(c).in != nil) {
+		return
+	}
+
+	// A checkpoint that is on its way may consist mostly of the same changes.
+	checkpoint := j.uploader.find(uploadKey{c.Name, false})
+	isCovered := checkpoint != nil && checkpoint.captured.After(from.Time) && checkpoint.planned <= 2*e.difference
+	if (isCovered && !j.isRepeated) || (j.isUploadElsewhere && !j.Requested) {
+		round.needed[c] = nil
+		return
+	}
+
+	// A checkpoint is worth some more bytes, because its upload can resume and it ends the chain.
+	work := j.newCheckpointer(c)
+	work.estimate = e
+	if checkpoint != nil || e.checkpoint() > 2*e.difference || from.origin.checkpoint.isBaseDue(j.Time) {
+		work.from = from
+	}
+	j.startUpload(ctx, c, round, work, laneUrgent)
+}
+
+// noteUpload deals with an upload that has failed or is not ready.
 func (j *job) noteUpload(c *capture, u *upload, hasEnded bool) error {
-	isEssential := j.origin(c).in == nil || j.mustBeFull
+	isEssential := j.origin(c).in == nil || j.mustBeFull || c.isLarge
 	switch {
+	case hasEnded && u.err == nil && u.began.Before(j.requestedAt) && c.isLarge:
+		return errDeferred // it has only the changes from before the request
 	case hasEnded && isEssential:
 		c.err = u.err
 	case hasEnded:
 	case isEssential && j.Requested:
 		return errDeferred
-	case !isEssential && !j.isFullOverdue:
-		// A full backup is kept for months, and would keep all of yesterday's differences.
+	case j.isFullOverdue:
+	case !isEssential, c.isLarge && j.unusedUpload(c).in == nil:
+		// A full backup is kept for months, and would keep all of yesterday's differences, or lack the volume.
 		j.Full = false
 	}
 	return nil
@@ -106,7 +182,7 @@ func (j *job) collectUploads() map[*upload]bool {
 		ended[u] = true
 		name := u.volume.Name
 		if u.err != nil && !errors.Is(u.err, errVolumeRemoved) {
-			slog.Error("checkpoint failed", "volume", name, "error", u.err)
+			slog.Error("upload failed", "volume", name, "error", u.err)
 			j.uploadErrors[name] = u.err
 			continue
 		}
@@ -116,50 +192,70 @@ func (j *job) collectUploads() map[*upload]bool {
 	return ended
 }
 
-func (j *job) startUpload(ctx context.Context, c *capture, destination uint64) (u *upload, isNew bool) {
-	work := checkpointer{storage: j.storage, catalog: j.catalog, cluster: j.Cluster, began: j.Time, volume: c.BackupVolume,
+func (j *job) newCheckpointer(c *capture) checkpointer {
+	return checkpointer{storage: j.storage, catalog: j.catalog, cluster: j.Cluster, began: j.Time, volume: c.BackupVolume,
 		isBase: c.needsBase, pace: j.pace, partSegments: partSegments}
+}
 
-	// While differences protect the volume and no operator waits, its disk and its link are left alone for half of the time.
-	if c.Bytes >= largeVolume && j.origin(c).in != nil {
-		work.pace = j.backgroundPace
+func (j *job) startUpload(ctx context.Context, c *capture, round *uploadRound, work checkpointer, in lane) {
+	// A destination keeps three snapshots apart: those of its last backup, of its last day, and of its last large difference.
+	destination := round.destination ^ 2
+	if in == laneUrgent && work.from.in != nil {
+		destination = round.destination ^ 4
 	}
 
-	// A destination keeps two snapshots apart: that of its last backup, and that of its last checkpoint.
-	return j.uploader.start(ctx, work, func(ctx context.Context, c *checkpointer) error { return j.saveCheckpoint(ctx, c, destination^2) })
+	save := func(ctx context.Context, c *checkpointer) error { return j.saveCheckpoint(ctx, c, destination) }
+	u, isNew := j.uploader.start(ctx, work, in, save)
+	round.needed[c] = u
+	if isNew {
+		round.begun = append(round.begun, u)
+	}
 }
 
 // origin returns the saved state on which a volume's backup can build, or the zero value. The volume must still have its snapshot.
 // After a rescue it trusts none, so all of its segments are compared by their hashes.
 func (j *job) origin(c *capture) state {
-	checkpoint := j.catalog.checkpointState(c.Name)
-	if checkpoint.in == nil || c.needsBase {
+	candidates := j.catalog.uploadedStates(c.Name)
+	if len(candidates) == 0 || c.needsBase {
 		return state{}
 	}
 
-	candidates := []state{c.last, checkpoint}
-	if j.Full || c.last.origin != checkpoint.in {
-		candidates = []state{checkpoint, c.last}
+	// An older base may have been replaced because it was wrong.
+	if c.last.DiskSize != 0 && c.last.origin.baseTime().Equal(candidates[0].origin.baseTime()) {
+		candidates = slices.Insert(candidates, 0, c.last)
 	}
-
-	for _, s := range candidates {
-		// An older base may have been replaced because it was wrong.
-		hasNewestBase := s.DiskSize != 0 && s.origin.checkpoint.based.Equal(checkpoint.in.checkpoint.based)
-		if hasNewestBase && c.trusted[s.Content] {
-			return s
-		}
-	}
-	return state{}
+	return j.preferred(c, candidates, j.Full)
 }
 
-// unusedCheckpoint returns a checkpoint that can stand in for a volume's state because it is newer than the last backup's, or the
-// zero value. It is all that a volume gets if its disk is too full to keep a snapshot.
-func (j *job) unusedCheckpoint(c *capture) state {
-	s := j.catalog.checkpointState(c.Name)
-	if s.in == nil || c.needsBase || s.in.Time.Before(j.requestedAt) {
+// preferred returns the best of some states whose snapshots a volume has, or the zero value. That is the newest state on the newest
+// checkpoint, unless an anchor is wanted.
+func (j *job) preferred(c *capture, states []state, wantsAnchor bool) state {
+	states = slices.DeleteFunc(states, func(s state) bool { return !c.trusted[s.Content] })
+	if len(states) == 0 {
 		return state{}
 	}
-	if c.last.in != nil && (c.last.origin == s.in || s.Time.Before(c.last.Time)) {
+	slices.SortStableFunc(states, func(a, b state) int { return cmp.Or(b.origin.Time.Compare(a.origin.Time), b.Time.Compare(a.Time)) })
+
+	byID := j.catalog.byID()
+	anchor := slices.IndexFunc(states, func(s state) bool { return wantsAnchor && s.isAnchor(byID) })
+	return states[max(0, anchor)]
+}
+
+// isNews reports whether a state has been uploaded in the background, and the volume's last backup does not build on it.
+func (j *job) isNews(c *capture, s state) bool {
+	return s.in.isUploaded() && !slices.Contains(c.last.in.chain(c.Name, j.catalog.byID()), s.in)
+}
+
+// unusedUpload returns an uploaded state that can stand in for a volume's because it is newer than the last backup's, or the zero
+// value. It is all that a volume gets if its disk is too full to keep a snapshot, or if it changes faster than a backup can wait.
+func (j *job) unusedUpload(c *capture) state {
+	states := j.catalog.uploadedStates(c.Name)
+	if len(states) == 0 || c.needsBase {
+		return state{}
+	}
+
+	s := states[0]
+	if s.in.Time.Before(j.requestedAt) || s.Time.Before(c.last.Time) || !j.isNews(c, s) {
 		return state{}
 	}
 	return s
@@ -169,11 +265,13 @@ func (j *job) needsCheckpoint(c *capture) bool {
 	from := j.origin(c)
 	switch {
 	case from.in == nil:
-		return j.unusedCheckpoint(c).in == nil
+		return j.unusedUpload(c).in == nil
 	case !j.Full:
 		return from.isChainLong()
-	case from.piece != pieceCheckpoint || from.in.checkpoint.isBaseDue(j.Time):
+	case !from.isAnchor(j.catalog.byID()) || from.origin.checkpoint.isBaseDue(j.Time):
 		return true
+	case from.piece != pieceCheckpoint && j.Time.Sub(from.origin.Time) > checkpointInterval && from.Content != c.Content:
+		return true // large changes alone have extended the chain
 	case from.Content == c.Content:
 		return false
 	case j.mustBeFull:
@@ -187,8 +285,8 @@ func (j *job) needsCheckpoint(c *capture) bool {
 // linkDisk gives a volume its place in a chain.
 func (j *job) linkDisk(c *capture) error {
 	from := j.origin(c)
-	if from.in == nil {
-		from = j.unusedCheckpoint(c)
+	if from.in == nil || c.isLarge {
+		from = j.unusedUpload(c)
 		if from.in == nil {
 			return errUploading
 		}
@@ -199,7 +297,7 @@ func (j *job) linkDisk(c *capture) error {
 	if from.Content == c.Content {
 		c.piece = pieceNone
 	}
-	if from.piece == pieceCheckpoint && from.in != c.last.origin {
+	if j.isNews(c, from) {
 		c.segmentBytes = from.Added
 	}
 

@@ -36,16 +36,32 @@ type checkpointer struct {
 	partSegments int
 	pace         *pace // may be nil
 
+	// If from is set, a standalone difference from that state takes the place of the checkpoint, unless its snapshot is gone.
+	from     state
+	estimate estimate // may be zero
+
 	previous *entry     // the last checkpoint, or nil
 	known    manifest   // that of previous
 	changed  blocks.Set // since previous; nil if that is unknown
 	saved    manifest
+	rest     func() // paces the hashing
 
 	// unlisted counts the segments that have changed although the volume's list of changes lacks them.
 	unlisted int
 }
 
 func (c *checkpointer) save(ctx context.Context) (err error) {
+	if c.from.in != nil {
+		changed, err := c.disk.changes(c.from.Content)
+		if err != nil {
+			return fmt.Errorf("list the changed blocks: %w", err)
+		}
+		if changed != nil {
+			return c.saveStandalone(ctx, changed)
+		}
+	}
+
+	c.rest = c.pace.begin(ctx)
 	c.previous, c.known = c.load(ctx, pieceCheckpoint)
 	if c.previous != nil {
 		c.changed, err = c.disk.changes(c.previous.checkpoint.Content)
@@ -153,15 +169,18 @@ func (c *checkpointer) reuse(stored manifest, changed blocks.Set) error {
 		}
 	}
 
-	sums, err := c.disk.hash(doubtful)
-	if err != nil {
-		return fmt.Errorf("hash the segments that may have changed: %w", err)
-	}
-
-	for i, offset := range doubtful {
-		if sums[i] == stored[offset].sum {
-			c.saved[offset] = stored[offset]
+	for batch := range slices.Chunk(doubtful, hashBatch) {
+		sums, err := c.disk.hash(batch)
+		if err != nil {
+			return fmt.Errorf("hash the segments that may have changed: %w", err)
 		}
+
+		for i, offset := range batch {
+			if sums[i] == stored[offset].sum {
+				c.saved[offset] = stored[offset]
+			}
+		}
+		c.rest()
 	}
 	return nil
 }

@@ -26,6 +26,9 @@ type disk interface {
 	hash(offsets []int64) ([]checksum, error)
 }
 
+// hashBatch is how many segments one request hashes.
+const hashBatch = 16
+
 // reopenMax is how often one request may reconnect, because the volume has moved or a daemon has restarted.
 const reopenMax = 2
 
@@ -54,6 +57,16 @@ type remoteDisk struct {
 func (s source) openDisk(ctx context.Context, name string, snapshot []byte) (*remoteDisk, error) {
 	d := &remoteDisk{ctx: ctx, source: s, name: name, snapshot: snapshot}
 	return d, d.persist(func() error { return nil })
+}
+
+// withDisk lets work read the state that a backup has captured.
+func (s source) withDisk(ctx context.Context, c *capture, work func(disk) error) error {
+	d, err := s.openDisk(ctx, c.Name, c.snapshot)
+	if err != nil {
+		return err
+	}
+	defer d.close()
+	return work(d)
 }
 
 func (d *remoteDisk) connect() (err error) {
@@ -198,8 +211,7 @@ func (d *remoteDisk) read(ranges []blocks.Range) ([]byte, error) {
 }
 
 func (d *remoteDisk) hash(offsets []int64) (sums []checksum, err error) {
-	const batchSize = 16
-	for batch := range slices.Chunk(offsets, batchSize) {
+	for batch := range slices.Chunk(offsets, hashBatch) {
 		var segments []blocks.Range
 		for _, offset := range batch {
 			segments = append(segments, blocks.Segment(offset))

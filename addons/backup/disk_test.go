@@ -3,6 +3,7 @@ package backup
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -158,6 +159,7 @@ type diskFixture struct {
 	uploader uploader
 	schedule schedule
 	now      time.Time
+	large    uint64               // replaces largeDifference, unless it is 0
 	stalled  chan struct{}        // if set, checkpoints wait until it is closed, and backups do not wait for them
 	saved    map[string]testImage // the first volume's data, by backup
 }
@@ -216,6 +218,9 @@ func (f *diskFixture) backUp(after time.Duration) *job {
 		disks[v.name] = v.open(v.newest)
 		captures = append(captures, c)
 	}
+
+	j.largeDifference = cmp.Or(f.large, largeDifference)
+	j.withDisk = func(_ context.Context, c *capture, work func(disk) error) error { return work(disks[c.Name]) }
 
 	stalled := f.stalled
 	if stalled != nil {

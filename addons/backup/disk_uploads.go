@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -19,17 +20,38 @@ import (
 // largeVolume is the size, in bytes, from which a volume's checkpoints are paced, and wait only for those of other large volumes.
 const largeVolume = 1 << 30
 
-// uploader saves checkpoints in the background, so that a large volume delays neither its own differences nor any other volume's.
-type uploader struct {
-	small, large sync.Mutex // each is held by the upload that is running
+// urgentMax limits the large changes that are uploaded at once. Each takes a run of restic and two of meshd's streams.
+const urgentMax = 3
 
+// uploader saves checkpoints and standalone differences in the background, so that a large volume delays neither its own
+// differences nor any other volume's.
+type uploader struct {
 	mutex   sync.Mutex
-	uploads map[string]*upload // by volume, until a backup has collected the result
+	lanes   map[lane]chan struct{} // with an element for each upload that is running
+	uploads map[uploadKey]*upload  // until a backup has collected the result
 }
 
-// upload is the work on one checkpoint.
+// lane is a queue of uploads.
+type lane uint8
+
+const (
+	laneSmall  lane = iota // the full backups of small volumes
+	laneLarge              // those of large ones
+	laneUrgent             // large changes
+)
+
+// uploadKey identifies an upload. A volume can have two, because a database goes on changing during a checkpoint of many hours.
+type uploadKey struct {
+	volume   string
+	isUrgent bool
+}
+
+// upload is the work on one checkpoint or standalone difference.
 type upload struct {
-	checkpointer
+	checkpointer           // belongs to the work until it is done
+	planned      uint64    // roughly the bytes to store
+	captured     time.Time // of the state
+
 	cancel context.CancelFunc
 	done   chan struct{}
 	err    error
@@ -44,36 +66,47 @@ func (u *upload) isDone() bool {
 	}
 }
 
-// start runs work for a checkpoint, unless the volume has an upload already. It returns the volume's upload.
-func (p *uploader) start(ctx context.Context, c checkpointer, work func(context.Context, *checkpointer) error) (_ *upload, isNew bool) {
+// start runs work in a lane, unless the volume has such an upload already. It returns the volume's upload.
+func (p *uploader) start(ctx context.Context, c checkpointer, in lane, work func(context.Context, *checkpointer) error) (_ *upload, isNew bool) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 
-	if u := p.uploads[c.volume.Name]; u != nil {
+	key := uploadKey{c.volume.Name, in == laneUrgent}
+	if u := p.uploads[key]; u != nil {
 		return u, false
 	}
 
-	u := &upload{checkpointer: c, done: make(chan struct{})}
-	ctx, u.cancel = context.WithCancel(ctx)
 	if p.uploads == nil {
-		p.uploads = map[string]*upload{}
-	}
-	p.uploads[c.volume.Name] = u
-
-	lane := &p.small
-	if c.volume.Bytes >= largeVolume {
-		lane = &p.large
+		p.uploads = map[uploadKey]*upload{}
+		p.lanes = map[lane]chan struct{}{
+			laneSmall: make(chan struct{}, 1), laneLarge: make(chan struct{}, 1), laneUrgent: make(chan struct{}, urgentMax),
+		}
 	}
 
+	u := &upload{checkpointer: c, planned: cmp.Or(c.estimate.checkpoint(), c.volume.Bytes), captured: c.volume.Time, done: make(chan struct{})}
+	if c.from.in != nil {
+		u.planned = c.estimate.difference
+	}
+	ctx, u.cancel = context.WithCancel(ctx)
+	p.uploads[key] = u
+
+	slots := p.lanes[in]
 	go func() {
 		defer close(u.done)
 		defer u.cancel()
 
-		lane.Lock()
-		defer lane.Unlock()
+		slots <- struct{}{}
+		defer func() { <-slots }()
 		u.err = work(ctx, &u.checkpointer)
 	}()
 	return u, true
+}
+
+// find returns an upload whose result has not been collected, or nil.
+func (p *uploader) find(key uploadKey) *upload {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	return p.uploads[key]
 }
 
 // collect removes and returns the uploads that have ended.
@@ -81,10 +114,10 @@ func (p *uploader) collect() (ended []*upload) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 
-	for name, u := range p.uploads {
+	for key, u := range p.uploads {
 		if u.isDone() {
 			ended = append(ended, u)
-			delete(p.uploads, name)
+			delete(p.uploads, key)
 		}
 	}
 	return ended
@@ -136,7 +169,7 @@ func (s source) saveCheckpoint(ctx context.Context, c *checkpointer, destination
 			slog.Warn("cannot keep the snapshot of a backup", "volume", c.volume.Name, "error", err)
 		}
 	}
-	keep(c.catalog.checkpointState(c.volume.Name).Content)
+	keep(cmp.Or(c.from.Content, c.catalog.checkpointState(c.volume.Name).Content))
 
 	c.disk = d
 	c.volume.DiskSize = d.size
@@ -145,7 +178,7 @@ func (s source) saveCheckpoint(ctx context.Context, c *checkpointer, destination
 	}
 
 	keep("")
-	slog.Info("checkpoint complete", "volume", c.volume.Name, "base", c.isBase, "bytes", c.volume.Added)
+	slog.Info("upload complete", "volume", c.volume.Name, "base", c.isBase, "standalone", c.saved == nil, "bytes", c.volume.Added)
 	return nil
 }
 

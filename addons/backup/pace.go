@@ -31,6 +31,14 @@ func (u *unit) backgroundPace() *pace { return &pace{ratio: 1, isAwaited: u.isAw
 
 func (u *unit) isAwaited() bool { return u.waiters.Load() > 0 || u.isAwaitedElsewhere.Load() }
 
+// total returns the sum of the rests so far.
+func (p *pace) total() time.Duration {
+	if p == nil {
+		return 0
+	}
+	return min(time.Duration(p.rested.Load()), restWindowMax) // several uploads can rest at once
+}
+
 // restAfter returns how long to rest after some work.
 func (p *pace) restAfter(worked time.Duration, now time.Time) time.Duration {
 	if p.isAwaited() {

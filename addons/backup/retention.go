@@ -44,12 +44,12 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 	for _, e := range c {
 		lifetime := r.All
 		switch {
-		case e.isOfCheckpoint():
+		case e.isUploaded():
 			lifetime = max(r.All, resumeGrace)
 		case e.interrupted:
 			lifetime = interruptedGrace
 		}
-		if e.isDecisive || now.Sub(e.Time) <= lifetime || (e.isOfCheckpoint() && now.Sub(e.Finished) <= lifetime) {
+		if e.isDecisive || now.Sub(e.Time) <= lifetime || (e.isUploaded() && now.Sub(e.Finished) <= lifetime) {
 			kept = append(kept, e)
 		}
 	}

@@ -56,11 +56,13 @@ type job struct {
 	pace, backgroundPace *pace
 
 	// These are for synchronous volumes.
-	storage        storage
-	uploader       *uploader
-	uploadWait     time.Duration
-	saveCheckpoint func(ctx context.Context, c *checkpointer, destination uint64) error
-	uploadErrors   map[string]error // by volume
+	storage         storage
+	uploader        *uploader
+	uploadWait      time.Duration
+	saveCheckpoint  func(ctx context.Context, c *checkpointer, destination uint64) error
+	withDisk        func(ctx context.Context, c *capture, work func(disk) error) error
+	largeDifference uint64
+	uploadErrors    map[string]error // by volume
 }
 
 // capture is the state of a volume that a job saves.
@@ -75,6 +77,7 @@ type capture struct {
 	last      state           // the volume's newest in the catalog, or zero
 	trusted   map[string]bool // the contents from which the volume can make a difference
 	needsBase bool            // see catalog.needsNewBase
+	isLarge   bool            // its changes are too large for the shared differencesFile
 }
 
 func (c *capture) isDisk() bool { return c.volume.Replication == api.ReplicationSync }
@@ -88,6 +91,8 @@ func newJob(from source, to *repository, isRequested bool) *job {
 	j.uploader = &uploader{}
 	j.uploadWait = uploadWait
 	j.saveCheckpoint = from.saveCheckpoint
+	j.withDisk = from.withDisk
+	j.largeDifference = largeDifference
 	j.uploadErrors = map[string]error{}
 	return j
 }

@@ -206,7 +206,7 @@ func (u *unit) read(ctx context.Context, request, argument string, to io.Writer)
 		if err != nil {
 			return err
 		}
-		if pieces[0].isOfCheckpoint() {
+		if pieces[0].isUploaded() {
 			return dumpDisk(ctx, u.repository, known, known.byID()[id], name, request == api.BackupSalvage, to)
 		}
 		return dumpChain(ctx, u.repository, pieces, name, to)

@@ -151,7 +151,7 @@ func TestASalvageLosesOnlyWhatItAnnounces(t *testing.T) {
 		snapshot           string
 		from, to, segments int
 	}{
-		{part, 0, 100, 1}, {part, 1000, 2_000_001, 1}, {part, 4_000_000, 4_300_001, 2}, {part, 5_000_000, 1 << 30, 1}, {part, 0, 1 << 30, 2},
+		{part, 0, 100, 1}, {part, 1000, 2_000_001, 1}, {part, 1000, 4_300_001, 2}, {part, 5_000_000, 1 << 30, 1}, {part, 0, 1 << 30, 2},
 		{difference, 6000, 7001, 1}, {difference, 6000, 1 << 30, 2},
 	} {
 		intact := f.storage.files[cut.snapshot]

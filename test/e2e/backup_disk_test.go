@@ -478,3 +478,36 @@ func (f *fixture) startMinIO(user, password string) (url, client string) {
 	f.t.Cleanup(func() { _ = server.Wait() })
 	return "http://" + address, client
 }
+
+func TestDaysAndLargeChangesAreStoredApart(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startDiskBackups(t, "1g")
+	f.fill("table", 90)
+	f.now()
+
+	const scatter = "for n in $(seq 0 89); do dd if=/dev/urandom of=table bs=8k seek=$((128 * n)) count=%d conv=notrunc; done; cksum table >sum"
+	for range 2 {
+		f.inVolume(fmt.Sprintf(scatter, 1))
+		f.now()
+		if day := f.list()[0].Volumes[0]; day.Added > 4<<20 {
+			t.Errorf("the full backup has stored %d MiB for 1 %% of the pages", day.Added>>20)
+		}
+	}
+
+	f.inVolume(fmt.Sprintf(scatter, 50))
+	id := savedID(f.backup(0, "now"))
+	if files := f.inRepository("restic snapshots --no-lock --json --tag backup=" + id); strings.Contains(files, "differences.tar") {
+		t.Error("a large change is in the archive that all volumes share")
+	}
+
+	_, err := f.restic(f.destination, withResticAlone(t, id, "db-0", true)+"cd data; cksum table | cmp - sum")
+	f.must(err)
+
+	f.inVolume("rm sum")
+	f.backup(0, "restore", "db", "--yes")
+	f.inVolume("cksum table | cmp - sum")
+}

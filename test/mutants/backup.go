@@ -11,7 +11,7 @@ var backupMutants = []mutant{
 	{
 		name:  "backup-every-host-uploads",
 		file:  "addons/backup/disk_plan.go",
-		edits: []edit{{"if j.isUploadElsewhere &&", "if false &&"}},
+		edits: []edit{{"j.isUploadElsewhere && c.Bytes", "false && c.Bytes"}},
 		suite: suite{"addons/backup", "TestOnlyTheHostWithTheTurnUploadsALargeVolume"},
 	},
 	{
@@ -71,7 +71,7 @@ var backupMutants = []mutant{
 	{
 		name:  "backup-builds-on-an-untrusted-snapshot",
 		file:  "addons/backup/disk_plan.go",
-		edits: []edit{{" && c.trusted[s.Content]", ""}},
+		edits: []edit{{"!c.trusted[s.Content]", "false"}},
 		suite: suite{"addons/backup", "TestAfterARescueAllSegmentsAreCompared"},
 	},
 	{
