@@ -124,14 +124,14 @@ var undoMutants = []mutant{
 	},
 	{
 		name:  "undo-latest-record-wins",
-		file:  "volumed/blockd/undo/reader.go",
-		edits: []edit{{"; !exists {", "; !exists || true {"}},
+		file:  "volumed/blockd/undo/index.go",
+		edits: []edit{{"if x.saved.has(block) {", "if x.saved.has(block) {\nx.locations[block/bitsPerPage][x.saved[block/bitsPerPage].rank(block)] = at"}},
 		suite: undoPrefixes,
 	},
 	{
 		name:  "undo-index-misses-concurrent-saves",
-		file:  "volumed/blockd/undo/reader.go",
-		edits: []edit{{"stored.noteSaved(int64(block), at)", "_, _ = block, at"}},
+		file:  "volumed/blockd/undo/index.go",
+		edits: []edit{{"stored.noteSaved(b.block, b.at)", "_ = b"}},
 		suite: undoPrefixes,
 	},
 	{

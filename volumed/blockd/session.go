@@ -117,7 +117,7 @@ func (s *session) executeAsOwner(call holder.Call, input []byte) (result holder.
 		s.audit(fmt.Sprintf("delete snapshot %016x", call.ID), h.mayDelete())
 		err = h.delete(call.ID)
 	case holder.MethodChanges:
-		result.Ranges, err = h.changes(call.Base, call.ID)
+		result.Changes, err = h.changes(call.Base, call.ID)
 	case holder.MethodVerify:
 		result.Size, err = r.verify(call.ID, call.Undo)
 		s.lost, _ = errors.AsType[*undo.LostBlocksError](err)

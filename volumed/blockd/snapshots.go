@@ -171,12 +171,17 @@ func (h *history) delete(id uint64) error {
 	return h.log.Delete(id)
 }
 
-func (h *history) changes(base, id uint64) (ranges []holder.Range, err error) {
+func (h *history) changes(base, id uint64) (holder.Changes, error) {
 	difference, err := h.log.Difference(base, id)
-	for _, r := range difference {
-		ranges = append(ranges, holder.Range(r))
+	if err != nil {
+		return nil, err
 	}
-	return ranges, err
+
+	changes := holder.Changes{}
+	for r := range difference {
+		changes.Add(holder.Range(r))
+	}
+	return changes, nil
 }
 
 // InspectSnapshots lists the snapshots of the replica in a directory. Like Export, it needs no other host and no daemon.

@@ -20,7 +20,7 @@ const (
 
 	// CallMax limits the JSON of a Call, in bytes.
 	CallMax = 4096
-	// resultMax limits the JSON of a Result. That is enough for about seven million ranges.
+	// resultMax limits the JSON of a Result. That is enough for the Changes of the largest volume.
 	resultMax = 256 << 20
 )
 
@@ -135,6 +135,7 @@ type Result struct {
 	Snapshot Snapshot `json:",omitzero"`
 	Size     int64    `json:",omitzero"`
 	Ranges   []Range  `json:",omitzero"`
+	Changes  Changes  `json:",omitzero"`
 }
 
 // Code classifies an Error, for errors.Is.
@@ -315,11 +316,11 @@ func (s *Session) ReadAt(p []byte, offset int64) (n int, err error) {
 	return n, nil
 }
 
-// Changes returns ranges, in ascending order, outside which two trusted snapshots are equal. The id 0 stands for the present
+// Changes returns the blocks outside which two trusted snapshots are equal. The id 0 stands for the present
 // data, which nothing may change meanwhile.
-func (s *Session) Changes(base, id uint64) ([]Range, error) {
+func (s *Session) Changes(base, id uint64) (Changes, error) {
 	result, err := s.call(Call{Method: MethodChanges, Base: base, ID: id})
-	return result.Ranges, err
+	return result.Changes, err
 }
 
 // Verify fails if RollBack is bound to. It reads all saved blocks that the rollback needs, while the volume stays in use, and

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 
 	"colloid.net/ipc/blocks"
@@ -55,7 +56,7 @@ func (g *group) serveDisk(conn *volumepb.Conn, q *volumepb.Request) error {
 }
 
 func (s *diskServer) run() error {
-	found, err := true, s.sendRanges(s.image.Used)
+	found, err := true, s.sendRanges(slices.Values(s.image.Used))
 	for q := (&volumepb.Request{}); err == nil; found, err = s.answer(q) {
 		if err := s.conn.Send(&volumepb.Reply{Done: true, Found: found, DiskSize: s.image.Size}); err != nil {
 			return err
@@ -86,23 +87,26 @@ func (s *diskServer) answer(q *volumepb.Request) (found bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		return true, s.sendRanges(changes)
+		return true, s.sendRanges(changes.Ranges())
 	}
 
 	return false, fmt.Errorf("unknown operation %d", q.Operation)
 }
 
-func (s *diskServer) sendRanges(ranges []holder.Range) error {
-	for batch := range slices.Chunk(ranges, rangesPerReply) {
-		reply := &volumepb.Reply{}
-		for _, r := range batch {
-			reply.Ranges = append(reply.Ranges, r.Offset, r.Length)
+func (s *diskServer) sendRanges(ranges iter.Seq[holder.Range]) error {
+	reply := &volumepb.Reply{}
+	for r := range ranges {
+		reply.Ranges = append(reply.Ranges, r.Offset, r.Length)
+		if len(reply.Ranges) < 2*rangesPerReply {
+			continue
 		}
+
 		if err := s.conn.Send(reply); err != nil {
 			return err
 		}
+		reply = &volumepb.Reply{}
 	}
-	return nil
+	return s.conn.Send(reply)
 }
 
 // sendData sends the content of each range, or only its hash.

@@ -250,7 +250,7 @@ func (g *group) applyStaged(ctx context.Context, device *holder.Session) error {
 		}
 
 		changed := blocks.Set{}
-		for _, r := range changes {
+		for r := range changes.Ranges() {
 			if !blocks.Range(r).Fits(blocks.ImageMax) {
 				return errors.New("blockd has sent an invalid range")
 			}

@@ -2,6 +2,7 @@ package undo
 
 import (
 	"bytes"
+	"encoding/binary"
 	"iter"
 	"maps"
 	"math/bits"
@@ -17,6 +18,21 @@ type page [sectorSize]byte
 func (p *page) has(n int64) bool { return p[n%bitsPerPage/8]&(1<<(n%8)) != 0 }
 func (p *page) add(n int64)      { p[n%bitsPerPage/8] |= 1 << (n % 8) }
 func (p *page) remove(n int64)   { p[n%bitsPerPage/8] &^= 1 << (n % 8) }
+
+func (p *page) merge(other *page) {
+	for i := range p {
+		p[i] |= other[i]
+	}
+}
+
+// rank returns how many of the page's members are below n.
+func (p *page) rank(n int64) (count int) {
+	words := n % bitsPerPage / 64
+	for i := range words {
+		count += bits.OnesCount64(binary.LittleEndian.Uint64(p[8*i:]))
+	}
+	return count + bits.OnesCount64(binary.LittleEndian.Uint64(p[8*words:])&(1<<(n%64)-1))
+}
 
 // bitmap is a sparse set of numbers that are not negative. It maps the number of a page to its content.
 type bitmap map[int64]*page
@@ -97,10 +113,29 @@ func union(bitmaps ...bitmap) bitmap {
 			if sum := result[number]; sum == nil {
 				result[number] = new(*p)
 			} else if *sum != *p {
-				for i := range sum {
-					sum[i] |= p[i]
-				}
+				sum.merge(p)
 			}
+		}
+	}
+	return result
+}
+
+// within returns those of some blocks that lie in some extents. The result shares pages with blocks.
+func (y Layout) within(blocks, extents bitmap) bitmap {
+	result := maps.Clone(blocks)
+	for number, p := range blocks {
+		content := *p
+		for extent, part := range (Range{number * bitsPerPage, bitsPerPage}).split(y.blocksPerExtent()) {
+			if extents.has(extent) {
+				continue
+			}
+			for block := part.Offset; block < part.end(); block++ {
+				content.remove(block)
+			}
+		}
+
+		if content != *p {
+			result.setPage(number, content)
 		}
 	}
 	return result

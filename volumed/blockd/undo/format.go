@@ -158,6 +158,7 @@ func decodeHeader(raw []byte, layout Layout) (header, error) {
 		return header{}, errMalformed
 	}
 
+	h.records = slices.Grow(h.records, int(count))
 	for i := range count {
 		word := binary.LittleEndian.Uint32(raw[headerPrefixSize+4*i:])
 		r := record{block: int64(word &^ lostBit), isLost: word&lostBit != 0}

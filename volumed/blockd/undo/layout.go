@@ -21,7 +21,8 @@ type Layout struct {
 	BlockSize int64
 	// ExtentSize is the unit in which the device allocates space. An extent has at most 64 blocks.
 	ExtentSize int64
-	// HistoryStart limits the data to at most 2³¹ blocks, and HistoryEnd is the end of the device. Both are at an extent.
+	// HistoryStart limits the data to at most 2³¹ blocks, and HistoryEnd is the end of the device. Both are at an extent,
+	// and at most 2²⁵ extents apart.
 	HistoryStart, HistoryEnd int64
 	// SnapshotsMax limits the snapshots. The root has one extent, of which a snapshot can take up to 1 KiB.
 	SnapshotsMax int

@@ -36,7 +36,7 @@ func Open(config Config) (*Log, Recovery, error) {
 
 	l := &Log{
 		device: config.Device, layout: config.Layout, collecting: newLock(), changing: newLock(),
-		unscanned: bitmap{}, used: bitmap{}, readers: map[*Reader]bool{},
+		unscanned: bitmap{}, used: bitmap{}, readers: map[*Reader]bool{}, locationsMax: locationsMax,
 	}
 
 	recovery, err := l.load(config.Rescue)

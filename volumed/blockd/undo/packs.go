@@ -57,12 +57,20 @@ func (l *Log) packsIn(s span) (packs []int64) {
 	return packs
 }
 
-// location is the place of a record.
-type location struct {
-	pack     uint32
-	position uint8
-	isLost   bool
+// location is the place of a record: 25 bits for its pack, 6 for its position, and one that is set if it is lost.
+type location uint32
+
+func locationOf(pack int64, position int, isLost bool) location {
+	at := location(pack<<7) | location(position<<1)
+	if isLost {
+		at |= 1
+	}
+	return at
 }
+
+func (at location) pack() int64   { return int64(at >> 7) }
+func (at location) position() int { return int(at >> 1 & 63) }
+func (at location) isLost() bool  { return at&1 != 0 }
 
 // openPack is the pack that takes the next records of one epoch.
 type openPack struct {
@@ -94,7 +102,7 @@ func (l *Log) appendRecords(p *openPack, blocks []savedBlock, done func(block in
 		}
 
 		for i, b := range blocks[:count] {
-			done(b.block, location{uint32(p.number), uint8(first + i), b.isLost})
+			done(b.block, locationOf(p.number, first+i, b.isLost))
 		}
 		blocks = blocks[count:]
 	}
@@ -217,7 +225,7 @@ func (l *Log) visitRecords(s span, visit func(block int64, at location)) error {
 		}
 
 		for i, r := range h.records {
-			visit(r.block, location{uint32(pack), uint8(i), r.isLost})
+			visit(r.block, locationOf(pack, i, r.isLost))
 		}
 	}
 	return nil

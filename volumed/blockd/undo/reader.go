@@ -2,55 +2,11 @@ package undo
 
 import (
 	"errors"
+	"iter"
 	"slices"
 )
 
-// index finds the earliest record of each block since one epoch. Log.changing guards it.
-type index struct {
-	records map[uint32]location // by block
-	freed   bitmap              // the packs that the collector has freed since the index was built
-}
-
-// noteSaved adds a record, unless the block has an earlier one.
-func (x *index) noteSaved(block int64, at location) {
-	if _, exists := x.records[uint32(block)]; !exists {
-		x.records[uint32(block)] = at
-	}
-}
-
-func newIndex() *index { return &index{records: map[uint32]location{}, freed: bitmap{}} }
-
-// openIndex builds an index, which follows all later saves until closeIndex. The caller holds collecting.
-func (l *Log) openIndex(epoch uint64) (*index, error) {
-	// Writes continue while the headers are read.
-	x := newIndex()
-	l.changing.Lock()
-	l.indexes = append(l.indexes, x)
-	l.changing.Unlock()
-
-	stored := newIndex()
-	err := l.visitRecords(since(epoch), stored.noteSaved)
-
-	l.changing.Lock()
-	defer l.changing.Unlock()
-	if err != nil {
-		l.closeIndex(x)
-		return nil, err
-	}
-
-	for block, at := range x.records {
-		stored.noteSaved(int64(block), at)
-	}
-	x.records = stored.records
-	return x, nil
-}
-
-// closeIndex stops maintaining an index. The caller holds changing.
-func (l *Log) closeIndex(x *index) {
-	l.indexes = slices.DeleteFunc(l.indexes, func(other *index) bool { return other == x })
-}
-
-// Reader reads one snapshot while the data goes on changing. It takes memory for each block that has changed since the snapshot.
+// Reader reads one snapshot while the data goes on changing. It is fastest in ascending order; see index.
 type Reader struct {
 	log   *Log
 	entry entry
@@ -69,7 +25,7 @@ func (l *Log) OpenReader(id uint64) (*Reader, error) {
 	}
 
 	r := &Reader{log: l}
-	r.index, err = l.openIndex(e.Epoch)
+	r.index, err = l.openIndex(e.Epoch, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -135,7 +91,7 @@ func (r *Reader) Read(p []byte, offset int64) error {
 	return nil
 }
 
-// errMoved means that the collector has moved a record, so the index must be built again.
+// errMoved means that the place of a record is unknown, so the index must be built again.
 var errMoved = errors.New("the record has moved")
 
 // fill reads a part of one used extent.
@@ -143,7 +99,7 @@ func (r *Reader) fill(p []byte, part Range) error {
 	for {
 		sources, x, err := r.locate(part)
 		if err == errMoved {
-			if err := r.reindex(x); err != nil {
+			if err := r.reindex(x, part.Offset/r.log.layout.BlockSize); err != nil {
 				return err
 			}
 			continue
@@ -178,15 +134,15 @@ func (r *Reader) locate(part Range) (sources []Range, x *index, err error) {
 	}
 
 	for block, source := range part.split(l.layout.BlockSize) {
-		at, isSaved := r.index.records[uint32(block)]
-		switch {
-		case !isSaved:
-		case at.isLost:
-			return nil, nil, ErrLostBlock
-		case r.index.freed.has(int64(at.pack)):
-			return nil, r.index, errMoved
-		default:
-			source.Offset = l.layout.recordOffset(int64(at.pack), int(at.position)) + source.Offset%l.layout.BlockSize
+		if r.index.saved.has(block) {
+			at, isKnown := r.index.find(block)
+			if !isKnown {
+				return nil, r.index, errMoved
+			}
+			if at.isLost() {
+				return nil, nil, ErrLostBlock
+			}
+			source.Offset = l.layout.recordOffset(at.pack(), at.position()) + source.Offset%l.layout.BlockSize
 		}
 		sources = appendRange(sources, source)
 	}
@@ -207,8 +163,9 @@ func (r *Reader) gather(p []byte, sources []Range) error {
 	return nil
 }
 
-// reindex replaces a stale index. It waits for the collector, so that happens at most once for each run of Collect.
-func (r *Reader) reindex(stale *index) error {
+// reindex replaces a stale index. The new window begins at a block. reindex waits for the collector, so each run of Collect
+// causes it at most once.
+func (r *Reader) reindex(stale *index, block int64) error {
 	l := r.log
 	l.collecting.Lock()
 	defer l.collecting.Unlock()
@@ -217,7 +174,11 @@ func (r *Reader) reindex(stale *index) error {
 		return nil // a concurrent read has done it
 	}
 
-	fresh, err := l.openIndex(r.entry.Epoch)
+	l.changing.Lock()
+	stale.closeWindow()
+	l.changing.Unlock()
+
+	fresh, err := l.openIndex(r.entry.Epoch, block)
 	if err != nil {
 		return err
 	}
@@ -232,7 +193,7 @@ func (r *Reader) reindex(stale *index) error {
 // Difference returns ranges, in ascending order, outside which two trusted snapshots are equal. A snapshot counts as zeros beyond its
 // size. Difference reads only the headers between the two. If second is 0, it stands for the present data, which nothing may
 // change meanwhile.
-func (l *Log) Difference(first, second uint64) ([]Range, error) {
+func (l *Log) Difference(first, second uint64) (iter.Seq[Range], error) {
 	l.collecting.Lock()
 	defer l.collecting.Unlock()
 
@@ -264,11 +225,27 @@ func (l *Log) Difference(first, second uint64) ([]Range, error) {
 	return l.rangesOf(blocks), nil
 }
 
-func (l *Log) rangesOf(blocks bitmap) (ranges []Range) {
-	for block := range blocks.all() {
-		ranges = appendRange(ranges, l.layout.block(block))
+// rangesOf yields the runs of some blocks. A list of them could take many times the memory of the bitmap.
+func (l *Log) rangesOf(blocks bitmap) iter.Seq[Range] {
+	return func(yield func(Range) bool) {
+		var run Range
+		for block := range blocks.all() {
+			next := l.layout.block(block)
+			if next.Offset == run.end() {
+				run.Length += next.Length
+				continue
+			}
+
+			if run.Length > 0 && !yield(run) {
+				return
+			}
+			run = next
+		}
+
+		if run.Length > 0 {
+			yield(run)
+		}
 	}
-	return ranges
 }
 
 func (l *Log) findPair(first, second uint64) (a, b entry, err error) {

@@ -71,7 +71,7 @@ func (l *Log) visitChanges(id uint64, visit func(part Range, content []byte) err
 
 	var lost int64
 	buffer := make([]byte, l.layout.ExtentSize)
-	for _, changed := range l.rangesOf(r.savedBlocks()) {
+	for changed := range l.rangesOf(r.savedBlocks()) {
 		for _, part := range changed.split(l.layout.ExtentSize) {
 			content := buffer[:part.Length]
 			count, err := r.fillAroundLosses(content, part)
@@ -118,15 +118,10 @@ func isLoss(err error) bool {
 // savedBlocks returns the blocks that the snapshot takes from records.
 func (r *Reader) savedBlocks() bitmap {
 	r.log.changing.Lock()
-	defer r.log.changing.Unlock()
+	saved := r.index.saved.clone()
+	r.log.changing.Unlock()
 
-	blocks := bitmap{}
-	for block := range r.index.records {
-		if r.entry.used.has(r.log.layout.extentOf(int64(block))) {
-			blocks.add(int64(block))
-		}
-	}
-	return blocks
+	return r.log.layout.within(saved, r.entry.used)
 }
 
 // BeginRollback durably records an intent. From then on, the data can be neither read nor written until FinishRollback has succeeded.

@@ -87,8 +87,9 @@ func (r Range) end() int64 { return r.Offset + r.Length }
 // Log presents the data of a Device, and keeps its snapshots. Its methods may be called concurrently. A Device has one Log at a
 // time, and nothing else changes it.
 type Log struct {
-	device Device
-	layout Layout
+	device       Device
+	layout       Layout
+	locationsMax int // see index
 
 	// The three locks are taken in the order of their declaration.
 

@@ -112,8 +112,10 @@ func TestCostsFollowTheChangesAndNotTheData(t *testing.T) {
 	v.limit("a snapshot", 0, block, func() { v.take(2) })
 	v.limit("a difference", sectorSize, 0, func() {
 		want := []undo.Range{{Offset: 5 * block, Length: block}, {Offset: 2<<40 - extent, Length: extent}}
-		if got, err := v.Difference(1, 2); !slices.Equal(got, want) {
-			t.Errorf("the difference is %v, %v; want %v", got, err, want)
+		if got, err := v.Difference(1, 2); err != nil {
+			t.Error(err)
+		} else if ranges := slices.Collect(got); !slices.Equal(ranges, want) {
+			t.Errorf("the difference is %v, want %v", ranges, want)
 		}
 	})
 
@@ -132,8 +134,10 @@ func TestADifferenceCanEndAtThePresent(t *testing.T) {
 	v.must(v.Zero(2*extent, extent))
 
 	want := []undo.Range{{Offset: block, Length: block}, {Offset: 2 * extent, Length: extent}}
-	if got, err := v.Difference(1, 0); !slices.Equal(got, want) {
-		t.Errorf("the difference is %v, %v; want %v", got, err, want)
+	if got, err := v.Difference(1, 0); err != nil {
+		t.Error(err)
+	} else if ranges := slices.Collect(got); !slices.Equal(ranges, want) {
+		t.Errorf("the difference is %v, want %v", ranges, want)
 	}
 }
 

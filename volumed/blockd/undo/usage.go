@@ -72,11 +72,8 @@ func (l *Log) Measure(selections ...func(id uint64) bool) (Usage, error) {
 		}
 
 		// Without this snapshot, the previous one would take over the records that it lacks and needs.
-		for block := range blocks.all() {
-			if previous.has(block) || !earlier.has(l.layout.extentOf(block)) {
-				usage.Frees[e.ID] += l.layout.BlockSize
-			}
-		}
+		inherited := l.layout.within(blocks, earlier).countOutside(previous)
+		usage.Frees[e.ID] += (blocks.countOutside(nil) - inherited) * l.layout.BlockSize
 
 		earlier, previous = union(earlier, e.used), blocks
 		for _, t := range tallies {
@@ -150,13 +147,22 @@ func (t *tally) add(e entry, blocks bitmap) {
 		t.saved = bitmap{}
 		t.share = e.used.countOutside(t.used) * t.layout.ExtentSize
 	}
+	if t.id == 0 {
+		return // no selected snapshot is that old
+	}
 
-	for block := range blocks.all() {
-		if t.pinned.has(t.layout.extentOf(block)) && !t.saved.has(block) {
-			t.saved.add(block)
-			t.share += t.layout.BlockSize
-			t.cost.Records += t.layout.BlockSize
+	needed := t.layout.within(blocks, t.pinned)
+	bytes := needed.countOutside(t.saved) * t.layout.BlockSize
+	t.share += bytes
+	t.cost.Records += bytes
+
+	// Pages are shared with the other tallies, and so never changed in place.
+	for number, p := range needed {
+		if earlier := t.saved[number]; earlier != nil {
+			p = new(*p)
+			p.merge(earlier)
 		}
+		t.saved[number] = p
 	}
 
 	if t.share > t.shareMax {

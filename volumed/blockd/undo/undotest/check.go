@@ -151,11 +151,12 @@ func (w *Workload) checkDifference(log *undo.Log, a, b uint64, inA, inB []stamp)
 		return
 	}
 
-	ranges, err := log.Difference(a, b)
+	difference, err := log.Difference(a, b)
 	if !w.succeeded("compare snapshots", err, undo.ErrNotFound) {
 		return
 	}
 
+	ranges := slices.Collect(difference)
 	w.counts["differences"]++
 	for i := range w.sectors {
 		covers := func(r undo.Range) bool { return r.Offset <= w.offsetOf(i) && w.offsetOf(i) < r.Offset+r.Length }
