@@ -126,7 +126,6 @@ func Open(options Options) (_ *Supervisor, err error) {
 	s.backends, s.containers = openBackends(&s.options, s.containerImages(), s.images, s.trash())
 	s.access = access.New(accessHost{s}, options.Process, s.quit)
 	s.prefetch = prefetch.New(prefetchHost{s}, s.audit)
-	s.cleaner = housekeeping.NewCleaner(housekeepingHost{s}, s.images, s.containers.Kept, s.audit)
 
 	// Orphans get their records back before adoptAll reads them.
 	s.trash().Empty()
@@ -147,6 +146,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 	}
 
 	s.copier = housekeeping.StartCopier(housekeepingHost{s}, s.images, s.quit)
+	s.cleaner = housekeeping.NewCleaner(housekeepingHost{s}, s.images, s.copier, s.containers.Kept, s.audit)
 	s.autoPorts.update(s)
 	go s.loop()
 	return s, nil

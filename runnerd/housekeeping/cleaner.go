@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"colloid.net/internal/audit"
@@ -38,6 +39,8 @@ type Cleaner struct {
 	images  *image.Client
 	kept    *oci.KeptFiles
 	audit   *audit.Log
+	copier  *Copier
+	turn    sync.Mutex // held by the collection that is running
 	answers chan *runnerpb.ImageUses
 
 	// Only the loop accesses the rest.
@@ -49,9 +52,12 @@ type Cleaner struct {
 	blocked    bool
 }
 
-// NewCleaner returns a cleaner that does nothing until Check is called.
-func NewCleaner(host Host, images *image.Client, kept *oci.KeptFiles, log *audit.Log) *Cleaner {
-	return &Cleaner{host: host, images: images, kept: kept, audit: log, answers: make(chan *runnerpb.ImageUses, 1), collected: time.Now()}
+// NewCleaner returns a cleaner that works when Check is called, and when an image does not fit.
+func NewCleaner(host Host, images *image.Client, copier *Copier, kept *oci.KeptFiles, log *audit.Log) *Cleaner {
+	c := &Cleaner{host: host, images: images, copier: copier, kept: kept, audit: log,
+		answers: make(chan *runnerpb.ImageUses, 1), collected: time.Now()}
+	images.OnShortage(c.makeRoom)
+	return c
 }
 
 // IsDiskFull reports whether the free space was below the floor for images at the last check.
@@ -74,10 +80,10 @@ func (c *Cleaner) Check() {
 	}
 
 	count, changed := c.images.Count()
-	shortage, isNew, idle := c.images.TakeShortage(), !changed.Equal(c.changed), time.Since(c.collected)
+	isNew, idle := !changed.Equal(c.changed), time.Since(c.collected)
 	forSpace := isTight(space) && (isNew || idle > tightInterval)
 	forCount := isNew && count > spareImages
-	isDue := shortage != nil || forSpace || forCount
+	isDue := forSpace || forCount
 
 	retries := c.blocked && idle > tightInterval
 	if !isDue && !retries && idle < collectInterval {
@@ -89,11 +95,14 @@ func (c *Cleaner) Check() {
 	c.changed = changed
 
 	c.host.Go(func() {
+		c.turn.Lock()
+		defer c.turn.Unlock()
+
 		c.images.RemoveOldBlobs()
 		c.collectFiles(space)
-		removed, err := 0, error(nil)
+		var err error
 		if count > 0 {
-			removed, err = c.collect(shortage)
+			err = c.collect()
 		}
 		if err != nil {
 			slog.Warn("cannot remove unused images", "error", err)
@@ -102,8 +111,7 @@ func (c *Cleaner) Check() {
 		c.host.Post(func() {
 			c.collecting = false
 			isBlocked := errors.Is(err, ErrNoAnswer) && isTight(space)
-			madeRoom := shortage != nil && removed > 0 // meshd repeats its failed prefetches after a Hello
-			if madeRoom || isBlocked != c.blocked {
+			if isBlocked != c.blocked {
 				c.blocked = isBlocked
 				c.host.Relist()
 			}
@@ -114,48 +122,81 @@ func (c *Cleaner) Check() {
 // ErrNoAnswer is the usual result of a query while the cell boots.
 var ErrNoAnswer = errors.New("meshd does not say which images are needed: the host is booting or isolated, or a workload is invalid")
 
-// collect removes images and returns their number. shortage may be nil.
-func (c *Cleaner) collect(shortage *image.Shortage) (removed int, err error) {
-	ctx := context.Background()
-	images, err := c.images.List(ctx)
-	if err != nil {
-		return 0, err
-	}
-
-	uses, err := c.ask(images)
-	if err != nil {
-		return 0, err
-	}
-
-	candidates := removable(images, uses, time.Now())
-	wanted := spaceToFree(shortage, c.images.Space().Free, candidates)
+// collect removes the images that are not worth keeping.
+func (c *Cleaner) collect() error {
+	candidates, err := c.candidates(nil)
 	for _, one := range candidates {
-		space := c.images.Space()
-		needsSpace := space.Free < wanted || isTight(space)
-		isKept := one.onlyForSpace && !needsSpace
-		if isKept || c.isUsedHere(one.Digest) {
-			continue
+		if !one.onlyForSpace || isTight(c.images.Space()) {
+			c.evict(one)
 		}
-		if err := c.images.Remove(ctx, one.Digest); err != nil {
-			slog.Warn("cannot remove an unused image", "image", one.Digest, "error", err)
-			continue
-		}
-
-		slog.Info("removed an unused image", "image", one.Digest, "names", one.References)
-		c.audit.Record(audit.Source{}, "remove image "+one.Digest.String(), "unused")
-		removed++
 	}
-
-	return removed, nil
+	return err
 }
 
-// spaceToFree returns how many bytes should be free after a shortage, which may be nil. It returns 0 if the image would
-// not fit even without all candidates.
-func spaceToFree(shortage *image.Shortage, free uint64, candidates []candidate) uint64 {
-	if shortage == nil {
-		return 0
+// makeRoom frees space for a pull or a load; see image.Client.OnShortage.
+func (c *Cleaner) makeRoom(wanted uint64) (hasFreed bool) {
+	before := c.images.Space().Free
+	c.turn.Lock()
+	defer c.turn.Unlock()
+
+	candidates, err := c.candidates(c.copier.stored())
+	if err != nil {
+		slog.Warn("cannot remove unused images", "error", err)
+		return false
 	}
-	if shortage.Wanted == 0 { // each further failure frees more
+
+	wanted = spaceToFree(wanted, before, candidates)
+	for _, one := range candidates {
+		// A copy may be the last one of an earlier release, so the caller first tries with what is free by now.
+		if c.images.Space().Free >= wanted || (one.isCopy && c.images.Space().Free > before) {
+			break
+		}
+		c.evict(one)
+	}
+	return c.images.Space().Free > before
+}
+
+// candidates returns the images that may be removed, followed by those of some copies that may.
+func (c *Cleaner) candidates(copies []image.Image) ([]candidate, error) {
+	images, err := c.images.List(context.Background())
+	if err != nil {
+		return nil, err
+	}
+
+	uses, err := c.ask(slices.Concat(images, copies))
+	if err != nil {
+		return nil, err
+	}
+
+	list := removable(images, uses, time.Now())
+	for at, use := range uses[len(images):] {
+		if use == runnerpb.ImageUse_IMAGE_IN_HISTORY || use == runnerpb.ImageUse_IMAGE_UNUSED {
+			list = append(list, candidate{Image: copies[at], isCopy: true})
+		}
+	}
+	return list, nil
+}
+
+func (c *Cleaner) evict(one candidate) {
+	if c.isUsedHere(one.Digest) {
+		return
+	}
+
+	if one.isCopy {
+		c.copier.remove(one.Digest)
+	} else if err := c.images.Remove(context.Background(), one.Digest); err != nil {
+		slog.Warn("cannot remove an unused image", "image", one.Digest, "error", err)
+		return
+	}
+
+	slog.Info("removed an unused image", "image", one.Digest, "names", one.References, "copy", one.isCopy)
+	c.audit.Record(audit.Source{}, "remove image "+one.Digest.String(), "unused")
+}
+
+// spaceToFree returns how many bytes should be free after a shortage. It returns 0 if the image would not fit even without all
+// candidates.
+func spaceToFree(wanted, free uint64, candidates []candidate) uint64 {
+	if wanted == 0 { // each further failure frees more
 		return 2*free + 1
 	}
 
@@ -163,11 +204,10 @@ func spaceToFree(shortage *image.Shortage, free uint64, candidates []candidate) 
 		free += uint64(candidates[i].Size)
 	}
 
-	if free < shortage.Wanted {
+	if free < wanted {
 		return 0
 	}
-
-	return shortage.Wanted
+	return wanted
 }
 
 func (c *Cleaner) isUsedHere(digest image.Digest) bool {
@@ -225,6 +265,7 @@ type candidate struct {
 	image.Image
 	use          runnerpb.ImageUse
 	onlyForSpace bool // it stays unless the disk is tight
+	isCopy       bool // it is the copy of a pushed image, and not the unpacked one
 }
 
 // removable returns the images that may be removed, in the order in which to do so: those that no revision names come

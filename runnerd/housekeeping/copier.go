@@ -25,6 +25,7 @@ type Copier struct {
 	host    Host
 	images  *image.Client
 	list    atomic.Pointer[runnerpb.KeepImages] // nil until meshd has sent one
+	gaveWay atomic.Pointer[time.Time]           // when remove was last called, or nil
 	changed chan struct{}
 }
 
@@ -86,8 +87,12 @@ func (c *Copier) update(ctx context.Context, copies *image.Copies, list *runnerp
 	// A copy that gave way returns only once there is much more space, so that it is not fetched again and again.
 	space := c.images.Space()
 	isRoomy := int64(space.Free) >= 2*diskbudget.Caches.Of(int64(space.Total))
+	if last := c.gaveWay.Load(); last != nil && time.Since(*last) < collectInterval {
+		isRoomy = false // the space is for the image that has displaced it
+	}
 
-	var wanted, missing []image.Digest
+	var wanted []image.Digest
+	var missing []*runnerpb.KeepImage
 	var kept [][]byte
 	for _, i := range list.Images {
 		if !i.Needed && isTight(space) {
@@ -99,7 +104,7 @@ func (c *Copier) update(ctx context.Context, copies *image.Copies, list *runnerp
 		if copies.Keep(ctx, digest, false) == nil {
 			kept = append(kept, i.Digest)
 		} else if i.Fetch && (i.Needed || isRoomy) {
-			missing = append(missing, digest)
+			missing = append(missing, i)
 		}
 	}
 
@@ -107,8 +112,9 @@ func (c *Copier) update(ctx context.Context, copies *image.Copies, list *runnerp
 	ok := c.report(kept)
 	copies.RemoveOthers(wanted)
 
-	for _, digest := range missing {
-		if err := copies.Keep(ctx, digest, true); err != nil {
+	for _, i := range missing {
+		digest := image.Digest(i.Digest)
+		if err := c.fetch(ctx, copies, digest, i.Needed); err != nil {
 			slog.Warn("cannot copy a pushed image", "image", digest, "error", err)
 			ok = false
 			continue
@@ -119,6 +125,42 @@ func (c *Copier) update(ctx context.Context, copies *image.Copies, list *runnerp
 	}
 
 	return ok
+}
+
+// fetch gets a copy from other cells. Only one that is needed may displace others.
+func (c *Copier) fetch(ctx context.Context, copies *image.Copies, digest image.Digest, isNeeded bool) error {
+	fetch := func() error { return copies.Keep(ctx, digest, true) }
+	if isNeeded {
+		return c.images.WithSpace(ctx, fetch)
+	}
+	return fetch()
+}
+
+// stored returns this host's copies, oldest first. Like remove, it may be called on any goroutine.
+func (c *Copier) stored() (list []image.Image) {
+	copies := c.images.Copies()
+	for _, i := range c.list.Load().GetImages() {
+		if described, exists := copies.Describe(image.Digest(i.Digest)); exists {
+			list = append(list, described)
+		}
+	}
+
+	slices.SortFunc(list, func(a, b image.Image) int { return a.StoredAt.Compare(b.StoredAt) })
+	return list
+}
+
+// remove deletes the blobs that only one copy has.
+func (c *Copier) remove(digest image.Digest) {
+	var others []image.Digest
+	for _, i := range c.list.Load().GetImages() {
+		if image.Digest(i.Digest) != digest {
+			others = append(others, image.Digest(i.Digest))
+		}
+	}
+
+	c.images.Copies().RemoveOthers(others)
+	c.gaveWay.Store(new(time.Now()))
+	c.Wake()
 }
 
 func (c *Copier) report(kept [][]byte) (sent bool) {

@@ -100,10 +100,10 @@ var ErrNoRoot = errors.New("containers need a runnerd that runs as root to mount
 
 // Client manages images for runnerd. It is safe for concurrent use.
 type Client struct {
-	options Options
-	floor   uint64
-	missed  atomic.Pointer[Shortage] // see TakeShortage
-	meter   meter
+	options  Options
+	floor    uint64
+	makeRoom atomic.Pointer[func(uint64) bool] // see OnShortage
+	meter    meter
 
 	storeMutex sync.Mutex
 	process    *process // `runnerd images`, nil while none runs
@@ -314,7 +314,7 @@ func (c *Client) images(ctx context.Context, q store.Request, file *os.File, pro
 		}
 	})
 
-	return list, c.noteSpace(err)
+	return list, err
 }
 
 // architecture is the host's OCI architecture name.

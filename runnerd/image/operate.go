@@ -190,7 +190,15 @@ func IsModule(file *os.File) bool { return kindOf(file) != "" }
 
 // Load imports the images of an archive, or a Wasm module, from an open file.
 // prefixes, if any, limits the names below localhost/ that it may set.
-func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress), prefixes ...string) ([]Image, error) {
+func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress), prefixes ...string) (loaded []Image, err error) {
+	err = c.WithSpace(ctx, func() error {
+		loaded, err = c.load(ctx, file, progress, prefixes)
+		return err
+	})
+	return loaded, err
+}
+
+func (c *Client) load(ctx context.Context, file *os.File, progress func(Progress), prefixes []string) ([]Image, error) {
 	if IsModule(file) {
 		digest, err := c.keepLoaded(file, Digest{})
 		if err != nil {

@@ -105,7 +105,7 @@ func (c *Client) share(ctx context.Context, digest Digest, ahead bool, progress 
 		select {
 		case <-p.over:
 			p.leave(id)
-			return c.noteSpace(p.err)
+			return p.err
 		case <-ctx.Done():
 			p.leave(id)
 			return ctx.Err()
@@ -153,7 +153,7 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 		if !ahead {
 			_ = pause(ctx) // fails only if ctx is done
 		}
-		p.err = c.turns(ctx, p, work)
+		p.err = c.WithSpace(ctx, func() error { return c.turns(ctx, p, work) })
 		if p.err != nil {
 			_ = os.Remove(c.unfinishedPath(digest)) // a preempted module's partial download
 		}
@@ -358,8 +358,7 @@ func (b *imageBlobs) reserve(wanted uint64) error {
 
 	c.trimKept(c.reserved + unpackedEstimate*wanted) // evict the peer cache first
 	if err := store.CheckSpace(c.options.Directory, c.floor, c.reserved+wanted); err != nil {
-		c.missed.Store(&Shortage{Wanted: c.floor + c.reserved + wanted})
-		return err
+		return shortageError{err, c.floor + c.reserved + wanted}
 	}
 
 	c.reserved += wanted

@@ -188,6 +188,21 @@ func (c *Copies) fetch(ctx context.Context, image Digest, blob imagearchive.Blob
 	return err
 }
 
+// Describe returns the digest, the size and the age of a copy, if this host has one.
+func (c *Copies) Describe(digest Digest) (described Image, exists bool) {
+	info, err := os.Lstat(c.client.pushedPath(digest))
+	if err != nil {
+		return Image{}, false
+	}
+
+	described = Image{Digest: digest, Size: info.Size(), StoredAt: info.ModTime()}
+	blobs, _ := imagearchive.Walk(digest, c.open) // an incomplete copy counts with the blobs that are known
+	for _, blob := range blobs {
+		described.Size += blob.Size
+	}
+	return described, true
+}
+
 // RemoveOthers removes the blobs that none of the images has.
 func (c *Copies) RemoveOthers(images []Digest) {
 	used := map[Digest]bool{}

@@ -1,6 +1,8 @@
 package image
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"time"
@@ -34,20 +36,33 @@ func (c *Client) Space() Space {
 	return space
 }
 
-// Shortage is a pull or a load that failed for lack of space.
-type Shortage struct {
-	Wanted uint64 // free bytes that it needed; 0 if that is unknown, as during unpacking
+// shortageError is a lack of space that has shown before the work began.
+type shortageError struct {
+	error
+	wanted uint64 // free bytes
 }
 
-// TakeShortage returns the latest shortage since the last call, or nil.
-func (c *Client) TakeShortage() *Shortage { return c.missed.Swap(nil) }
+func (e shortageError) Unwrap() error { return e.error }
 
-// noteSpace returns err after noting it for TakeShortage.
-func (c *Client) noteSpace(err error) error {
-	if store.IsNoSpace(err) {
-		c.missed.CompareAndSwap(nil, new(Shortage))
+// OnShortage sets the function that frees space for WithSpace, and reports whether it has. wanted is how many bytes must be free,
+// or 0 if that is unknown, as during unpacking.
+func (c *Client) OnShortage(makeRoom func(wanted uint64) bool) { c.makeRoom.Store(&makeRoom) }
+
+// WithSpace repeats work for as long as it lacks disk space and some can be freed. All pulls and loads use it.
+func (c *Client) WithSpace(ctx context.Context, work func() error) error {
+	const attemptsMax = 32
+	for attempt := 1; ; attempt++ {
+		err := work()
+		makeRoom := c.makeRoom.Load()
+		if !store.IsNoSpace(err) || makeRoom == nil || attempt == attemptsMax || ctx.Err() != nil {
+			return err
+		}
+
+		shortage, _ := errors.AsType[shortageError](err)
+		if !(*makeRoom)(shortage.wanted) {
+			return err
+		}
 	}
-	return err
 }
 
 // Count returns about how many images and modules there are, and when one was last added or removed. Unlike List, it

@@ -226,3 +226,20 @@ func TestUnusedImagesMakeRoomForReleases(t *testing.T) {
 		t.Errorf("the rollback needed the registry: %v", again)
 	}
 }
+
+// The disk never counts as tight, because a release needs more than the last 15 % of it.
+func TestEarlierPushedImagesMakeRoomForReleases(t *testing.T) {
+	n, _ := startSmallDisk(t, 160)
+	archive := filepath.Join(t.TempDir(), "image.tar")
+	noise := make([]byte, 20<<20)
+
+	for version := range 7 {
+		_, _ = rand.NewChaCha8([32]byte{byte(version)}).Read(noise)
+		writeLayout(t, archive, "localhost/web:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"sleep", "100000"}},
+			imagetest.File{Name: "noise", Content: string(noise)}))
+
+		n.run(n.Cells[0], 0, "image", "load", archive)
+		n.run(n.Cells[0], 0, "apply", "--wait", "-f", n.file("spread web { image localhost/web:1; stop_grace 1s; update min_ready=1s }"))
+	}
+	n.run(n.Cells[0], 0, "rollback", "web", "--yes", "--wait")
+}
