@@ -234,3 +234,34 @@ func (s *stack) restoreWithResticAlone(destination, id string) {
 		s.t.Errorf("the definitions lack the application's files or the database's password:\n%s", text)
 	}
 }
+
+func TestARebuiltClusterRestoresFromItsOwnBackups(t *testing.T) {
+	testenv.Full(t)
+	lost := startBackups(t, 1)
+	lost.deploy("volume data /data freeze=1m")
+	lost.configure(lost.destination, backupPassword, "every 24h")
+	lost.countTo(2)
+	id := lost.now()
+	lost.backup(0, "verify")
+
+	// An empty deployment must not hide the lost cluster's data.
+	f := startBackups(t, 1)
+	f.port = lost.port
+	f.deploy("volume data /data freeze=1m")
+	f.configure(lost.destination, backupPassword, "every 24h")
+	f.countTo(1)
+	f.now()
+	f.backupFails("several clusters", "restore", "shop", "--yes")
+
+	f.backup(0, "restore", "shop", "--yes", "--from", id)
+	f.expectServed(2)
+	f.countTo(3)
+	f.now()
+	f.countTo(4)
+	f.backup(0, "restore", "shop", "--yes")
+	f.expectServed(3)
+
+	f.configure(lost.destination, backupPassword, "every 24h", "verify_every 1s")
+	f.awaitStatus("the periodic verification", func(s *api.Status) bool { return !s.Volumes[0].BackupVerified.IsZero() })
+	f.awaitAlarm("backups", false)
+}
