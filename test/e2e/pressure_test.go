@@ -152,10 +152,16 @@ func TestProcessLimitFitsAServerAndIsReported(t *testing.T) {
 // startSmallDisk starts one cell whose runnerd has a file system of this size. It returns that directory.
 func startSmallDisk(t *testing.T, mebibytes int) (n networked, directory string) {
 	t.Helper()
+	return startWithSmallDisk(t, 1, mebibytes)
+}
+
+// startWithSmallDisk is like startSmallDisk for the first of several cells.
+func startWithSmallDisk(t *testing.T, cells, mebibytes int) (n networked, directory string) {
+	t.Helper()
 	testenv.Full(t)
 	t.Parallel()
 
-	n = startNetworked(t, cluster.Options{Cells: 1, Prepare: func(c *cluster.Cluster) error {
+	n = startNetworked(t, cluster.Options{Cells: cells, Prepare: func(c *cluster.Cluster) error {
 		directory = filepath.Join(c.Cells[0].Directory, "runnerd")
 		if err := os.MkdirAll(directory, 0o711); err != nil {
 			return err
@@ -227,19 +233,26 @@ func TestUnusedImagesMakeRoomForReleases(t *testing.T) {
 	}
 }
 
-// The disk never counts as tight, because a release needs more than the last 15 % of it.
+// A release needs more than the last 15 % of the disk, so its fetch lacks space although the disk does not count as tight.
 func TestEarlierPushedImagesMakeRoomForReleases(t *testing.T) {
-	n, _ := startSmallDisk(t, 160)
+	n, _ := startWithSmallDisk(t, 2, 150)
 	archive := filepath.Join(t.TempDir(), "image.tar")
 	noise := make([]byte, 20<<20)
 
 	for version := range 7 {
 		_, _ = rand.NewChaCha8([32]byte{byte(version)}).Read(noise)
-		writeLayout(t, archive, "localhost/web:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"sleep", "100000"}},
+		name := fmt.Sprint("localhost/web:", version)
+		writeLayout(t, archive, name, imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"sleep", "100000"}},
 			imagetest.File{Name: "noise", Content: string(noise)}))
 
-		n.run(n.Cells[0], 0, "image", "load", archive)
-		n.run(n.Cells[0], 0, "apply", "--wait", "-f", n.file("spread web { image localhost/web:1; stop_grace 1s; update min_ready=1s }"))
+		n.run(n.Cells[1], 0, "image", "load", archive)
+		file := n.file("spread web { image " + name + "; replicas all; stop_grace 1s; update min_ready=1s }")
+		n.run(n.Cells[1], 0, "apply", "--wait", "-f", file)
+		n.await(n.Cells[1], fmt.Sprint("release ", version), func(s *api.Status) bool {
+			w, _ := workloadOf(s, "spread.web")
+			return w.Ready == 2 && w.Good
+		})
 	}
+	t.Log(n.run(n.Cells[0], 0, "releases", "web"))
 	n.run(n.Cells[0], 0, "rollback", "web", "--yes", "--wait")
 }

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
 )
 
 // backUp sets a destination, and makes a first backup.
@@ -142,4 +143,27 @@ func TestAMigrationThatOutgrowsItsSnapshotFinishes(t *testing.T) {
 	for _, cell := range f.Cells {
 		f.awaitScript("db", "test $(du -m "+replicaPath(cell, ".reserve")+" | cut -f1) -ge 21")
 	}
+}
+
+// The writes get their credit just before other files take the space, so the disks refuse them. More writes then fill the log.
+func TestASnapshotGivesWayBehindWritesThatTheDisksHaveRefused(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := crowdedFixture{startOnDisks(t, cluster.Options{}, "blockd", "500M", "500M", "500M"), 500}
+	f.colloid(0, "release 1", f.applying("db", 1)...)
+	f.in("db", "write table 16; fallocate -l 12M index")
+	f.colloid(0, "release 2", f.applying("db", 2)...)
+	f.in("db", "write table 12")
+	f.awaitHistory(11, 16)
+	f.served(f.Running(), "ok")
+
+	f.withoutRestart(func() {
+		f.in("db", fmt.Sprintf(`sync -f .; for n in $(seq 0 47); do printf x | dd of=index bs=256k seek=$n conv=notrunc; done
+			for disk in %s/cell-*/blockd; do fallocate -l 1G $disk/filler & done; wait
+			sync index & write table 16; wait`, f.Directory))
+	})
+	f.awaitVolumeAlarm(api.AlarmVolumeSnapshotLost, true)
 }

@@ -3,6 +3,18 @@ package main
 // backupMutants each break one rule of docs/design/backups.md.
 var backupMutants = []mutant{
 	{
+		name:  "backup-large-change-is-shared",
+		file:  "addons/backup/disk_plan.go",
+		edits: []edit{{"e.difference >= j.largeDifference", "false"}},
+		suite: suite{"addons/backup", "TestALargeChangeDelaysNoNeighbour"},
+	},
+	{
+		name:  "backup-finding-expires",
+		file:  "addons/backup/retention.go",
+		edits: []edit{{"e.isDecisive || ", ""}},
+		suite: suite{"addons/backup", "TestDamageIsRemembered"},
+	},
+	{
 		name:  "backup-parts-of-a-foreign-manifest-expire",
 		file:  "addons/backup/schedule.go",
 		edits: []edit{{"neededBy(others)", "neededBy(others[:0])"}},

@@ -12,6 +12,18 @@ var (
 // spaceMutants each break one rule on which snapshots are kept and restored.
 var spaceMutants = []mutant{
 	{
+		name:  "space-eviction-waits-behind-a-refused-write",
+		file:  "volumed/blockd/replica/space.go",
+		edits: []edit{{"min(s.request.Pledged, s.reserve)", "0"}},
+		suite: suite{"volumed/blockd/replica", "TestTheReserveIsLentAgainstSnapshots"},
+	},
+	{
+		name:  "space-neighbour-evicts-a-superseded-snapshot",
+		file:  "volumed/blockd/retention.go",
+		edits: []edit{{" || !hasOutgrown(s.id)", ""}},
+		suite: suite{"volumed/blockd", "TestWhichProtectedSnapshotsYield"},
+	},
+	{
 		name:  "space-neighbour-evicts-a-protected-snapshot",
 		file:  "volumed/blockd/retention.go",
 		edits: []edit{{"class == retention.Protected || ", ""}},
