@@ -124,7 +124,8 @@ func (j *job) startLargeChange(ctx context.Context, c *capture, round *uploadRou
 	// A checkpoint that is on its way may consist mostly of the same changes.
 	checkpoint := j.uploader.find(uploadKey{c.Name, false})
 	isCovered := checkpoint != nil && checkpoint.captured.After(from.Time) && checkpoint.planned <= 2*e.difference
-	if (isCovered && !j.isRepeated) || (j.isUploadElsewhere && !j.Requested) {
+	isLeftToOthers := j.isUploadElsewhere && !j.Requested
+	if isLeftToOthers || (isCovered && !j.isRepeated) {
 		round.needed[c] = nil
 		return
 	}

@@ -49,7 +49,9 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 		case e.interrupted:
 			lifetime = interruptedGrace
 		}
-		if e.isDecisive || now.Sub(e.Time) <= lifetime || (e.isUploaded() && now.Sub(e.Finished) <= lifetime) {
+
+		isYoung := now.Sub(e.Time) <= lifetime || (e.isUploaded() && now.Sub(e.Finished) <= lifetime)
+		if e.isDecisive || isYoung {
 			kept = append(kept, e)
 		}
 	}

@@ -108,7 +108,8 @@ func (a *assembler) salvageDifference(file io.Reader) error {
 	var end int64 // of the last data
 	var hasGap, isComplete bool
 	closeGap := func(next int64) error {
-		if next = min(next, a.size); !hasGap || next <= end {
+		next = min(next, a.size)
+		if !hasGap || next <= end {
 			return nil
 		}
 
