@@ -429,6 +429,7 @@ func (g *group) desiredAlone() *blockpb.Desired {
 	d.Members = nil
 	d.Transfer = 0
 	d.Keep = 0 // no snapshot expires
+	d.ReleaseGood = false
 	return d
 }
 
