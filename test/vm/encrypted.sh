@@ -44,7 +44,7 @@ reboot_and() {
 	eventually grep 'waits for the passphrase' "$work/reboot"
 
 	if on 1 'pgrep -af "^/usr/(lib|bin)/colloid(/| service)"'; then fail "a daemon runs while the disk is locked"; fi
-	[[ $(colloid cluster apply --yes 2>&1) == *'waits for the passphrase'* ]] || fail "the locked host is taken for a new one"
+	[[ $(colloid cells reboot --dry-run 2>&1) == *'waits for the passphrase'* ]] || fail "the locked host is taken for a new one"
 	on 1 'test -z "$(find /var/lib/colloid /etc/colloid -mindepth 1)"'
 
 	"$@"
@@ -102,11 +102,12 @@ step_bind() {
 # Tang comes up after the host, as it may after a power cut.
 step_tang() { reboot_and with_tang eventually on 1 'mountpoint /etc/colloid'; }
 
+# An emulated CPU would need very long to decrypt the whole device, so debugfs reads only the blocks of one file from it.
 step_stolen_disks() {
 	local secret
 	for secret in "$volume_marker" "$backup_password"; do
-		on 1 "sync; dd if=/dev/mapper/colloid iflag=direct bs=4M status=none | LC_ALL=C grep -qF $secret" ||
-			fail "$secret is not on the unlocked device"
+		on 1 "cd /var/lib/colloid; sync; file=\$(grep -rlF $secret etc volumed blockd | head -n 1)
+			debugfs -R \"cat \$file\" /dev/mapper/colloid | grep -qF $secret" || fail "$secret is not on the unlocked device"
 	done
 
 	on 1 'systemctl poweroff' || true
