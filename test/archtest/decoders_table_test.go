@@ -17,7 +17,7 @@ var unfuzzed = map[string]string{
 	"cli/images/builder machinePolicy":         "reads the operator's own file unparsed",
 	"cli/images/builder writePolicy":           "passes the operator's own file to encoding/json",
 	"cli/filetree findGitCredentials":          "applies regular expressions to the operator's own file",
-	"cli/filetree tree.add":                    "copies bytes unparsed",
+	"cli/filetree contentOf":                   "copies bytes unparsed",
 	"cli/security RepeatReview":                "prints the lines of its own file",
 	"test/sim memoryFile.Read":                 "copies bytes unparsed",
 	"volumed/blockd file.Read":                 "copies bytes unparsed",
@@ -98,6 +98,7 @@ var unfuzzed = map[string]string{
 
 	"cli/host/doctor Readable":                     "reads numeric IDs from the user database",
 	"cli/host/doctor unitFindings":                 "compares columns of systemctl output as text",
+	"cli/host/doctor Host.encryption":              "splits the lines of /proc/swaps",
 	"cli/host/doctor Host.lacksResourceCapability": "reads a number from the kernel",
 
 	"bpfd Daemon.Handle":                         "decodes protobuf and passes the result to admit, which is fuzzed",
