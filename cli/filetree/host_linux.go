@@ -41,6 +41,12 @@ func OpenHostData(path, state string, isConfirmed bool) (*Data, error) {
 	if err := mounts.RefuseOwn(name, state); err != nil {
 		return nil, fmt.Errorf("cannot import %s: %w", path, err)
 	}
+	for _, m := range append(mounts.Below(name), mounts.Of(name)) {
+		if m.ExposesKernel() {
+			return nil, fmt.Errorf("cannot import %s: the kernel's file system %s at %s would expose the host; use a path without it",
+				path, m.Type, m.Point)
+		}
+	}
 	if danger := mounts.PathDanger(path, name); danger != "" && !isConfirmed {
 		return nil, fmt.Errorf("%s; if you trust the project with all of %s, name that path with --allow-path", danger, path)
 	}

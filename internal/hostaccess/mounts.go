@@ -18,6 +18,12 @@ type Mount struct {
 	Source     string
 }
 
+var kernelFileSystems = strings.Fields(`binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs efivarfs fusectl
+	mqueue nfsd nsfs proc pstore rpc_pipefs securityfs selinuxfs sysfs tracefs`)
+
+// ExposesKernel reports whether the mount shows the host's processes, devices or settings, as /proc does in a chroot.
+func (m Mount) ExposesKernel() bool { return slices.Contains(kernelFileSystems, m.Type) }
+
 // Mounts is a mount table. A directory has a name for each mount that shows it, so a rule about names must look at all of them.
 //
 // The methods take clean absolute paths without links, which need not exist.

@@ -12,7 +12,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 
@@ -152,8 +151,8 @@ func (f *Finder) resolve(r Request) (string, error) {
 
 // admit returns an error if no grant can allow a path, which has no links.
 func (f *Finder) admit(table hostaccess.Mounts, path string) error {
-	if kind := table.Of(path).Type; slices.Contains(kernelFileSystems, kind) {
-		return fmt.Errorf("%s is on the kernel's file system %s, which would expose the host", path, kind)
+	if mount := table.Of(path); mount.ExposesKernel() {
+		return fmt.Errorf("%s is on the kernel's file system %s, which would expose the host", path, mount.Type)
 	}
 
 	// The state directories of all helpers are siblings.
@@ -256,10 +255,6 @@ func create(path string, grant policy.PathGrant) error {
 	return nil
 }
 
-// kernelFileSystems expose the host, as they do in a chroot below a granted directory.
-var kernelFileSystems = strings.Fields(`binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs efivarfs fusectl
-	mqueue nfsd nsfs proc pstore rpc_pipefs securityfs selinuxfs sysfs tracefs`)
-
 // withNested returns a mount, and one with the same settings for each mount below its source. A single recursive mount
 // would not do, because one file system that cannot be ID-mapped would leave all of them unmapped.
 func (f *Finder) withNested(top sandbox.Mount) ([]sandbox.Mount, error) {
@@ -273,7 +268,7 @@ func (f *Finder) withNested(top sandbox.Mount) ([]sandbox.Mount, error) {
 
 	mounts := []sandbox.Mount{top}
 	for _, below := range table.Below(top.Source) {
-		if slices.Contains(kernelFileSystems, below.Type) {
+		if below.ExposesKernel() {
 			continue
 		}
 

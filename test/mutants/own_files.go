@@ -61,7 +61,7 @@ var ownFileMutants = []mutant{
 	{
 		name:  "own-kernel-file-system-is-mounted",
 		file:  "runnerd/hostpath/hostpath.go",
-		edits: []edit{{"slices.Contains(kernelFileSystems, kind)", "false"}},
+		edits: []edit{{"mount.ExposesKernel()", "false"}},
 		suite: hostPaths,
 	},
 	{
