@@ -97,3 +97,22 @@ func TestOnlyAnIntactModuleIsSaved(t *testing.T) {
 		t.Error("a corrupt module was saved")
 	}
 }
+
+func TestAnEarlierRevisionIsSavedWithThePresentGuards(t *testing.T) {
+	version := func(digest byte, rules ...workload.RouteRule) *workload.Spec {
+		route := workload.Ingress{Host: "a.example", Port: 80, Rules: rules}
+		return &workload.Spec{
+			Runtime: workload.RuntimeOCI, Image: "a/b:1", ImageDigest: [32]byte{digest}, Replicas: 1,
+			Ports: []workload.Port{{Container: 80}}, Ingress: []workload.Ingress{route},
+		}
+	}
+
+	guard := workload.RouteRule{Name: workload.RuleAllow, Value: "192.0.2.1"}
+	d := &definition{spec: version(1), applied: version(2, guard)}
+	d.Key = "spread.web"
+	completeProject(nil, new(api.Status), []*definition{d})
+
+	if saved, err := workload.Decode(d.Spec); err != nil || !workload.SameDefinition(saved, version(1, guard)) {
+		t.Errorf("saved %+v, %v; problem: %s", saved, err, d.Problem)
+	}
+}

@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/routing"
 	"colloid.net/ipc/api"
 )
 
@@ -37,6 +38,23 @@ func (d *definition) useServing(client *api.Client, status *api.Status) error {
 	good.EveryCell = d.spec.EveryCell
 	good.Stop = d.spec.Stop
 	return d.replaceSpec(client, good, original)
+}
+
+// keepGuards gives an earlier revision the guards under which it serves now. Afterwards it may match no release.
+func (d *definition) keepGuards() error {
+	if d.Problem != "" || workload.SameRevision(d.spec, d.applied) {
+		return nil
+	}
+
+	spec := routing.WithGuardsOf(d.spec, d.applied)
+	encoded, err := workload.Encode(spec)
+	if err != nil {
+		return fmt.Errorf("encode the serving revision: %w", err)
+	}
+
+	d.spec = spec
+	d.Spec = encoded
+	return nil
 }
 
 // isServing reports whether the last good revision serves in place of the applied one.

@@ -123,6 +123,7 @@ func completeProject(client *api.Client, status *api.Status, definitions []*defi
 	}
 
 	for _, d := range definitions {
+		d.noteProblem(d.keepGuards())
 		d.noteProblem(d.addEnvironment(client))
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/routing"
 	"colloid.net/ipc/api"
 )
 
@@ -90,9 +91,9 @@ func (p *planner) editStored(e Edit, stored Stored) {
 	}
 }
 
-// inPlaceOf returns the revision that runs after an automatic rollback, scaled and stopped like the one that was applied.
+// inPlaceOf returns the revision that runs after an automatic rollback, guarded, scaled and stopped like the one that was applied.
 func inPlaceOf(good, applied *workload.Spec) *workload.Spec {
-	spec := *good
+	spec := *routing.WithGuardsOf(good, applied)
 	spec.Stop = applied.Stop
 
 	hasCount := !good.EveryCell && !applied.EveryCell

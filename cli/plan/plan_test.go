@@ -276,3 +276,33 @@ func TestAdviceForTheDatabaseOfASite(t *testing.T) {
 	database.Health.Kind = workload.HealthExec
 	expect(false, false)
 }
+
+func TestAnEditAfterAnAutomaticRollbackKeepsTheGuards(t *testing.T) {
+	const key = "spread.web"
+	const site, admin, other = "; ingress a.example port=80", "; ingress a.example/admin port=80", "; ingress b.example port=80"
+	const office, home = " allow=192.0.2.1", " allow=192.0.2.2"
+	specOf := func(routes string) *workload.Spec {
+		return goalOf(t, "spread web { port 80"+routes+" }").Workloads[0].Spec
+	}
+
+	for name, test := range map[string]struct{ good, failed, want string }{
+		"added":             {site, site + office, site + office},
+		"changed":           {site + home, site + office, site + office},
+		"removed":           {site + home, site, site + home},
+		"added to a path":   {site, site + admin + office, site + admin + office},
+		"open path removed": {site + office + admin, site + office, site + office + admin + office},
+		"wider route":       {admin + home, site + office, admin + home},
+		"another host":      {site, site + other + office, site},
+	} {
+		view := viewOf(t, "spread web { port 80; env V 2"+test.failed+" }")
+		view.Status.Workloads = []api.WorkloadStatus{{Key: key, State: api.WorkloadHeld, Desired: "failed"}}
+		view.Rollouts = map[string]Rollout{key: {HasFailed: true, Good: specOf(test.good)}}
+
+		for _, action := range []Action{Scale, Stop, Restart} {
+			p := Make(view, Goal{Edits: []Edit{{Key: key, Action: action, Replicas: 2}}})
+			if got := p.Steps[0].Spec; len(p.At(LevelRefuse)) > 0 || !workload.SameDefinition(got, specOf(test.want)) {
+				t.Errorf("%s, action %d: got the routes %v %s", name, action, got.Ingress, messagesOf(p))
+			}
+		}
+	}
+}

@@ -17,6 +17,7 @@ import (
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/routing"
 	"colloid.net/ipc/api"
 )
 
@@ -247,7 +248,7 @@ func runningSpec(s *client.Session, registers *client.Registers, h *deploy.Histo
 	if !mayReturn {
 		return spec, nil
 	}
-	return workload.RolledBack(good, spec), nil
+	return workload.RolledBack(routing.WithGuardsOf(good, spec), spec), nil
 }
 
 // withoutRun returns a job that does not run, and for which nothing waits, until its file is applied again.

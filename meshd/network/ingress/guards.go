@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
 
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/routing"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/network"
@@ -17,41 +17,12 @@ import (
 // because its program has a login of its own, which the older instances lack. Those therefore keep their guards, and a route
 // leads to an instance only if it enforces all of them.
 
-// keptRules are the rules that an older instance keeps. It also needs to be told who has signed in.
-var keptRules = slices.Concat(workload.GuardRules, []string{workload.RuleAuthHeaders})
-
-// covers reports whether a route matches all requests of another.
-func covers(outer, inner workload.Ingress) bool {
-	_, parent, _ := strings.Cut(inner.Host, ".")
-	hasHost := outer.Host == inner.Host || outer.Host == "*."+parent
-	return hasHost && strings.HasPrefix(inner.Path+"/", outer.Path+"/")
-}
-
-// yieldsTo reports whether an edge prefers b to a, or they have the same name. Both match some request.
-func yieldsTo(a, b workload.Ingress) bool {
-	if a.Host != b.Host {
-		return strings.HasPrefix(a.Host, "*.")
-	}
-	return len(a.Path) <= len(b.Path)
-}
-
-// match returns the index of the line that an edge would select for the requests of a route, or -1.
-func match(lines []workload.Ingress, route workload.Ingress) int {
-	best := -1
-	for i, line := range lines {
-		if covers(line, route) && (best < 0 || yieldsTo(lines[best], line)) {
-			best = i
-		}
-	}
-	return best
-}
-
-// guards has the line from which a route takes each of the keptRules.
+// guards has the line from which a route takes each of the routing.KeptRules.
 type guards map[string]workload.Ingress
 
 // add takes a rule from a line. The allow list of a whole site does not replace that of its /admin.
 func (g guards) add(rule string, line workload.Ingress) {
-	if source, exists := g[rule]; line.Rule(rule) != "" && (!exists || yieldsTo(source, line)) {
+	if source, exists := g[rule]; line.Rule(rule) != "" && (!exists || routing.YieldsTo(source, line)) {
 		g[rule] = line
 	}
 }
@@ -63,9 +34,9 @@ type lineage []*workload.Spec
 func (l lineage) guardsOf(route workload.Ingress) guards {
 	g := guards{}
 	for _, spec := range l {
-		matched := match(spec.Ingress, route)
+		matched := routing.Match(spec.Ingress, route)
 		for i, line := range spec.Ingress {
-			for _, rule := range keptRules {
+			for _, rule := range routing.KeptRules {
 				if isSource := g[rule].Host == line.Host && g[rule].Path == line.Path; i == matched || isSource {
 					g.add(rule, line)
 				}
@@ -106,7 +77,7 @@ func (l lineage) isBypassedBy(route workload.Ingress) bool {
 // leadsAlike reports whether some lines take the requests of a route to the same pages as the route itself. Through another host
 // name or port, or with another prefix removed, they could reach any page.
 func leadsAlike(lines []workload.Ingress, route workload.Ingress) bool {
-	at := match(lines, route)
+	at := routing.Match(lines, route)
 	if at < 0 {
 		return false
 	}
@@ -212,7 +183,7 @@ func (c *Controller) keepRoutes(routes []api.Route, name string, spec *workload.
 	}
 
 	for _, line := range guarded {
-		at := match(served, line)
+		at := routing.Match(served, line)
 		if at < 0 || routes[at].Workload != name || routes[at].Name() == line.Name() {
 			continue
 		}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/routing"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/network"
@@ -80,7 +81,7 @@ func (c *testCell) expectRoutes(want string) {
 	var routes []string
 	for _, route := range c.sync(api.EdgeReport{}).Routes {
 		words := []string{route.Name()}
-		for _, rule := range keptRules {
+		for _, rule := range routing.KeptRules {
 			if value := route.Rules[rule]; value != "" {
 				words = append(words, rule+"="+value)
 			}
