@@ -221,7 +221,7 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 			name := st.Spec.VolumeGroup(st.Key, slot)
 			if v := plan.FindVolume(status, name); v != nil && deploy.IsUsedOutside(status, v, project) {
 				return nil, exit.Rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own\n" +
-					"  Remove the volume's `name:`, or include the project's name in it.")
+					"  Remove the volume's `name:`, or begin that name or the service's `group:` with ${COMPOSE_PROJECT_NAME}.")
 			} else if v != nil {
 				return nil, exit.Rejected("volume " + name +
 					" exists, and a copy never overwrites a volume\n  If the volume is left over from an earlier copy, run `" +
