@@ -69,7 +69,7 @@ func TestReleaseStatusShowsTheProgressOfAFetch(t *testing.T) {
 
 	fetching := api.InstanceInfo{State: api.InstanceStarting, Fetch: api.Fetch{Bytes: 1 << 20, Total: 4 << 20, Work: 1}}
 	d.Status.Workloads = []api.WorkloadStatus{{Key: "spread.web", State: api.WorkloadStarting, Instances: []api.InstanceInfo{fetching}}}
-	d.Run("", "releases", "status", "web", "--wait", "--timeout", "15s").ExpectError(t, exit.Failed, "fetching web", "1.0 MiB of 4.0 MiB")
+	d.Run("", "releases", "status", "web", "--wait", "--timeout", "15s").ExpectError(t, exit.Failed, "fetching web", "1.0MiB of 4.0MiB")
 }
 
 func TestWaitNeedsAProbeThatSucceeds(t *testing.T) {
