@@ -18,7 +18,7 @@ var ownDirectories = []string{"/var/lib/colloid", "/etc/colloid", "/run/colloid"
 // RefuseOwn returns an error if a path is, contains or lies inside one of Colloid's own directories, under any name. others
 // are further such paths, for a cell that does not use the default ones.
 func (t Mounts) RefuseOwn(path string, others ...string) error {
-	names := t.names(path)
+	names := append(t.names(path), t.namesInLayers(path)...)
 	for _, directory := range slices.Concat(others, ownDirectories) {
 		for _, own := range withLinkTargets(directory) {
 			overlaps := func(name string) bool { return workload.IsWithin(name, own) || workload.IsWithin(own, name) }

@@ -16,6 +16,7 @@ type Mount struct {
 	Point      string
 	Type       string
 	Source     string
+	Options    string // those of the file system, separated by commas
 }
 
 var kernelFileSystems = strings.Fields(`binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs efivarfs fusectl
@@ -23,6 +24,21 @@ var kernelFileSystems = strings.Fields(`binfmt_misc bpf cgroup cgroup2 configfs 
 
 // ExposesKernel reports whether the mount shows the host's processes, devices or settings, as /proc does in a chroot.
 func (m Mount) ExposesKernel() bool { return slices.Contains(kernelFileSystems, m.Type) }
+
+// layers returns the directories whose files an overlay shows. The layers of the root file system lie outside the table.
+func (m Mount) layers() (directories []string) {
+	if m.Type != "overlay" || m.Point == "/" {
+		return nil
+	}
+
+	for option := range strings.SplitSeq(m.Options, ",") {
+		name, value, _ := strings.Cut(option, "=")
+		if name == "lowerdir" || name == "lowerdir+" || name == "upperdir" {
+			directories = append(directories, strings.Split(value, ":")...)
+		}
+	}
+	return slices.DeleteFunc(directories, func(directory string) bool { return !path.IsAbs(directory) })
+}
 
 // Mounts is a mount table. A directory has a name for each mount that shows it, so a rule about names must look at all of them.
 //
@@ -59,13 +75,28 @@ func (t Mounts) Below(name string) (below Mounts) {
 	return below
 }
 
-// names returns a path, and every other path at which some of the files at or below it appear.
-func (t Mounts) names(name string) []string {
+// parts returns the mounts that have the files at and below a path. The root of each is the directory that the path includes.
+func (t Mounts) parts(name string) Mounts {
 	top := t.Of(name)
 	top.Root = rebase(name, top.Point, top.Root)
+	return append(t.Below(name), top)
+}
 
+// namesInLayers returns the names of the files that overlays show at or below a path. An overlay has a device of its own, so
+// names does not find them.
+func (t Mounts) namesInLayers(name string) (names []string) {
+	for _, part := range t.parts(name) {
+		for _, layer := range part.layers() {
+			names = append(names, t.names(path.Join(layer, part.Root))...)
+		}
+	}
+	return names
+}
+
+// names returns a path, and every other path at which some of the files at or below it appear.
+func (t Mounts) names(name string) []string {
 	names := []string{name}
-	for _, part := range append(t.Below(name), top) {
+	for _, part := range t.parts(name) {
 		for _, other := range t {
 			switch {
 			case other.Device != part.Device || other.ID == part.ID:

@@ -16,7 +16,10 @@ func LocalMounts() (Mounts, error) {
 	var mounts Mounts
 	for _, e := range entries {
 		device := fmt.Sprintf("%d:%d", e.Major, e.Minor)
-		mounts = append(mounts, Mount{ID: e.ID, Parent: e.Parent, Device: device, Root: e.Root, Point: e.Mountpoint, Type: e.FSType, Source: e.Source})
+		mounts = append(mounts, Mount{
+			ID: e.ID, Parent: e.Parent, Device: device, Root: e.Root, Point: e.Mountpoint,
+			Type: e.FSType, Source: e.Source, Options: e.VFSOptions,
+		})
 	}
 	return mounts, nil
 }
