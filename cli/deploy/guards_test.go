@@ -194,6 +194,10 @@ func scenarios() []scenario {
 			code: plan.CodeSharedName, level: note, says: "both answer to db",
 			before: block("spread blog-db", "alias db") + db(""), after: db("alias db"), through: allUpdates,
 		},
+		{
+			code: plan.CodeRouteOpened, level: note, says: "no longer be guarded by allow=",
+			before: db(route + " allow=192.0.2.0/24"), after: db(route), through: allUpdates,
+		},
 		{code: plan.CodePublicPort, level: note, says: "opens 8080:80", before: db(""), after: db(port), through: allUpdates},
 		{code: plan.CodePublicPort, level: note, says: "opens 8080:80", after: db(port), through: []string{restore, dataFrom + " --dry-run"}},
 		{

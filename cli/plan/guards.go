@@ -56,6 +56,7 @@ var guards = []guard{
 	{code: CodeVolumeRemoved, concerns: isRedefined, check: noteRemovedVolumes, sparesRestores: true},
 	{code: CodeUnfinishedUpdate, concerns: isWritten, check: noteUnfinishedUpdate, sparesRestores: true},
 	{code: CodeRenameGap, concerns: isRedefined, check: noteRenameGap, sparesRestores: true},
+	{code: CodeRouteOpened, concerns: isRedefined, check: noteOpenedRoutes},
 	{code: CodeSharedName, concerns: always, check: noteSharedNames, part: Networks},
 	{code: CodePublicPort, concerns: always, check: notePublicPorts, part: exposure},
 	{code: CodeDatabase, concerns: always, check: adviseOnDatabase, part: healthCheck, sparesRestores: true},

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/routing"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
 )
@@ -245,6 +246,27 @@ func notePublicPorts(_ *planner, st *Step) (messages []string) {
 			"where clients can forge the user's name\n  Remove %s from its ports.", st.Name(), ports))
 	}
 	return append(messages, fmt.Sprintf("%s opens %s on public addresses", st.Name(), ports))
+}
+
+// noteOpenedRoutes names the routes that stay reachable and lose a guard. An operator who returns to an earlier release does
+// not expect that.
+func noteOpenedRoutes(_ *planner, st *Step) (messages []string) {
+	for _, old := range st.previous {
+		for _, route := range old.Ingress {
+			at := routing.Match(st.Spec.Ingress, route)
+			if at < 0 {
+				continue
+			}
+
+			for _, rule := range workload.GuardRules {
+				if route.Rule(rule) != "" && st.Spec.Ingress[at].Rule(rule) == "" {
+					messages = append(messages, fmt.Sprintf("warning: %s will no longer be guarded by %s=\n"+
+						"  To keep the guard, apply a file that has this version of %s and that option.", route.Name(), rule, st.Name()))
+				}
+			}
+		}
+	}
+	return messages
 }
 
 // networkName is a name that a workload has in one network.
