@@ -43,7 +43,7 @@ var ownFileMutants = []mutant{
 	{
 		name:  "own-state-is-known-by-one-name",
 		file:  "internal/hostaccess/local.go",
-		edits: []edit{{"names := t.names(path)", "names := []string{path}"}},
+		edits: []edit{{"names := append(t.names(path), t.namesInLayers(path)...)", "names := []string{path}"}},
 		suite: mountNames,
 	},
 	{
