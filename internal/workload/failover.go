@@ -57,8 +57,8 @@ func (s *Spec) whyNoTakeover() string {
 		return "failover is turned off"
 	case s.ReplicationFactor == 1:
 		return "the volume has a single replica"
-	case s.ReplicationFactor == 2 && s.Failover != FailoverAP:
-		return "two replicas cannot elect an owner"
+	case s.ReplicationFactor == 2 && s.Replication == ReplicationSnapshot && s.Failover != FailoverAP:
+		return "two replicas of a snapshot volume cannot elect an owner"
 	}
 
 	return ""

@@ -101,4 +101,8 @@ var (
 	AlarmVolumeWritesLost = defineAlarm("volume-writes-lost",
 		"The failover of a snapshot volume has lost the writes since the last snapshot.",
 		"Check the application's data. Then clear the alarm with `colloid volumes acknowledge`.")
+
+	AlarmWitnessFailing = defineAlarm("witness-failing",
+		"A host cannot use the witness, or the hosts name different witnesses. Volumes with two replicas do not fail over by themselves.",
+		"Repair the witness or the network. If the hosts differ, run `colloid cluster apply`.")
 )

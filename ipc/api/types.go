@@ -31,6 +31,8 @@ type Status struct {
 	SyncCells []string `json:"sync_cells,omitempty"`
 	// SyncRoundTrips has, for each of those cells, the milliseconds that it has measured to its nearest peers.
 	SyncRoundTrips map[string]map[string]int `json:"sync_round_trips_ms,omitempty"`
+	// Witness is the witness in the answering host's policy, or nil.
+	Witness *Witness `json:"witness,omitempty"`
 
 	Conflicts  []ConflictInfo `json:"conflicts"`
 	Alarms     []Alarm        `json:"alarms"`

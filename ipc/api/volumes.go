@@ -76,6 +76,8 @@ type VolumeStatus struct {
 	// FailoverAfterSeconds and MaxLossSeconds are the settings in effect, or 0 if the policy does not use them.
 	FailoverAfterSeconds uint32 `json:"failover_after_seconds,omitempty"`
 	MaxLossSeconds       uint32 `json:"max_loss_seconds,omitempty"`
+	// Witness is the ID of the witness that would decide a failover between two replicas, if there is one.
+	Witness string `json:"witness,omitempty"`
 	// Candidates lists the cells that could run the group's workloads, best first. It is set only if the group is not being served.
 	Candidates []string `json:"candidates,omitempty"`
 	// SnapshotSeconds is the real interval of the automatic snapshots, or 0 while none are taken.
@@ -151,6 +153,8 @@ type VolumeReplica struct {
 	Problem   string         `json:"problem,omitempty"`
 	// CastingVote is set if the replica is one of two, and could go on without the other.
 	CastingVote bool `json:"casting_vote,omitempty"`
+	// Denial says why the witness does not let the replica go on without the other: taken, missing or no-answer.
+	Denial string `json:"denial,omitempty"`
 	// InStepUntil is when one of two replicas last knew that both had every commit. It is zero while they do, or if it is unknown.
 	InStepUntil time.Time `json:"in_step_until,omitzero"`
 	// Diverged is set if the replica has stopped, because it and the other each may have writes of their own.
@@ -159,4 +163,17 @@ type VolumeReplica struct {
 	AllocatedBytes uint64 `json:"allocated_bytes,omitempty"`
 	// RetiredBytes is the disk space of the cell's earlier replicas of that volume, which were set aside.
 	RetiredBytes uint64 `json:"retired_bytes,omitempty"`
+}
+
+// Values of VolumeReplica.Denial.
+const (
+	DenialTaken    = "taken"     // the other replica has gone on alone, so this one lacks its writes
+	DenialMissing  = "missing"   // the witness has lost its record of the volume
+	DenialNoAnswer = "no-answer" // the host cannot use the witness
+)
+
+// Witness describes the service that decides which of a volume's two replicas may go on alone.
+type Witness struct {
+	ID  string `json:"id"`
+	URL string `json:"url"`
 }

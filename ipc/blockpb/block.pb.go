@@ -77,6 +77,59 @@ func (Action) EnumDescriptor() ([]byte, []int) {
 	return file_block_proto_rawDescGZIP(), []int{0}
 }
 
+// Denial is the reason why a replica does not get the casting vote from the witness.
+type Denial int32
+
+const (
+	Denial_DENIAL_NONE      Denial = 0
+	Denial_DENIAL_TAKEN     Denial = 1 // the volume has gone on without this replica
+	Denial_DENIAL_MISSING   Denial = 2 // the witness does not know the ticket
+	Denial_DENIAL_NO_ANSWER Denial = 3 // the request has failed
+)
+
+// Enum value maps for Denial.
+var (
+	Denial_name = map[int32]string{
+		0: "DENIAL_NONE",
+		1: "DENIAL_TAKEN",
+		2: "DENIAL_MISSING",
+		3: "DENIAL_NO_ANSWER",
+	}
+	Denial_value = map[string]int32{
+		"DENIAL_NONE":      0,
+		"DENIAL_TAKEN":     1,
+		"DENIAL_MISSING":   2,
+		"DENIAL_NO_ANSWER": 3,
+	}
+)
+
+func (x Denial) Enum() *Denial {
+	p := new(Denial)
+	*p = x
+	return p
+}
+
+func (x Denial) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Denial) Descriptor() protoreflect.EnumDescriptor {
+	return file_block_proto_enumTypes[1].Descriptor()
+}
+
+func (Denial) Type() protoreflect.EnumType {
+	return &file_block_proto_enumTypes[1]
+}
+
+func (x Denial) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Denial.Descriptor instead.
+func (Denial) EnumDescriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{1}
+}
+
 // PauseCause is what the owner observed when its lease expired.
 type PauseCause int32
 
@@ -114,11 +167,11 @@ func (x PauseCause) String() string {
 }
 
 func (PauseCause) Descriptor() protoreflect.EnumDescriptor {
-	return file_block_proto_enumTypes[1].Descriptor()
+	return file_block_proto_enumTypes[2].Descriptor()
 }
 
 func (PauseCause) Type() protoreflect.EnumType {
-	return &file_block_proto_enumTypes[1]
+	return &file_block_proto_enumTypes[2]
 }
 
 func (x PauseCause) Number() protoreflect.EnumNumber {
@@ -127,7 +180,7 @@ func (x PauseCause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PauseCause.Descriptor instead.
 func (PauseCause) EnumDescriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{1}
+	return file_block_proto_rawDescGZIP(), []int{2}
 }
 
 // FileSystem is the condition of a volume's ext4. The values are those of holder.FileSystem.
@@ -170,11 +223,11 @@ func (x FileSystem) String() string {
 }
 
 func (FileSystem) Descriptor() protoreflect.EnumDescriptor {
-	return file_block_proto_enumTypes[2].Descriptor()
+	return file_block_proto_enumTypes[3].Descriptor()
 }
 
 func (FileSystem) Type() protoreflect.EnumType {
-	return &file_block_proto_enumTypes[2]
+	return &file_block_proto_enumTypes[3]
 }
 
 func (x FileSystem) Number() protoreflect.EnumNumber {
@@ -183,7 +236,7 @@ func (x FileSystem) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FileSystem.Descriptor instead.
 func (FileSystem) EnumDescriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{2}
+	return file_block_proto_rawDescGZIP(), []int{3}
 }
 
 // Command is a message from meshd to blockd.
@@ -715,6 +768,7 @@ type Host struct {
 	Stopping      bool                   `protobuf:"varint,150,opt,name=stopping,proto3" json:"stopping,omitempty"`                           // the host is shutting down, and has stopped its workloads
 	CpuPressure   bool                   `protobuf:"varint,151,opt,name=cpu_pressure,json=cpuPressure,proto3" json:"cpu_pressure,omitempty"`  // the host's processes spend most of the time waiting for a CPU
 	RoundTrips    []*RoundTrip           `protobuf:"bytes,41,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`       // set by meshd: to the nearest other cells with a blockd, shortest first
+	Witness       *Witness               `protobuf:"bytes,9,opt,name=witness,proto3" json:"witness,omitempty"`                                // absent unless the host policy names one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -833,6 +887,83 @@ func (x *Host) GetRoundTrips() []*RoundTrip {
 	return nil
 }
 
+func (x *Host) GetWitness() *Witness {
+	if x != nil {
+		return x.Witness
+	}
+	return nil
+}
+
+// Witness is the service that decides which of two replicas may go on alone.
+type Witness struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Id      uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Failing bool                   `protobuf:"varint,2,opt,name=failing,proto3" json:"failing,omitempty"`
+	// meshd does not publish the rest.
+	Url           string `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`
+	Problem       string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"` // why it is failing
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Witness) Reset() {
+	*x = Witness{}
+	mi := &file_block_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Witness) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Witness) ProtoMessage() {}
+
+func (x *Witness) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Witness.ProtoReflect.Descriptor instead.
+func (*Witness) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Witness) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Witness) GetFailing() bool {
+	if x != nil {
+		return x.Failing
+	}
+	return false
+}
+
+func (x *Witness) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *Witness) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 // RoundTrip is the distance to another cell.
 type RoundTrip struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -844,7 +975,7 @@ type RoundTrip struct {
 
 func (x *RoundTrip) Reset() {
 	*x = RoundTrip{}
-	mi := &file_block_proto_msgTypes[6]
+	mi := &file_block_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +987,7 @@ func (x *RoundTrip) String() string {
 func (*RoundTrip) ProtoMessage() {}
 
 func (x *RoundTrip) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[6]
+	mi := &file_block_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,7 +1000,7 @@ func (x *RoundTrip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoundTrip.ProtoReflect.Descriptor instead.
 func (*RoundTrip) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{6}
+	return file_block_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RoundTrip) GetCell() uint64 {
@@ -946,7 +1077,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_block_proto_msgTypes[7]
+	mi := &file_block_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -958,7 +1089,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[7]
+	mi := &file_block_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -971,7 +1102,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{7}
+	return file_block_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Status) GetGroup() string {
@@ -1323,13 +1454,15 @@ type CastingVote struct {
 	Held          bool                   `protobuf:"varint,1,opt,name=held,proto3" json:"held,omitempty"`           // the replica can commit without its peer
 	Denied        bool                   `protobuf:"varint,2,opt,name=denied,proto3" json:"denied,omitempty"`       // it cannot get the vote, so it needs its peer or an operator
 	Protected     bool                   `protobuf:"varint,3,opt,name=protected,proto3" json:"protected,omitempty"` // it has a leader, every commit is on both disks, and neither replica has claimed the vote
+	Witness       uint64                 `protobuf:"fixed64,4,opt,name=witness,proto3" json:"witness,omitempty"`    // the ID of the witness that gives the vote, or 0 if the vote is reserved for one replica
+	Denial        Denial                 `protobuf:"varint,5,opt,name=denial,proto3,enum=colloid.block.Denial" json:"denial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CastingVote) Reset() {
 	*x = CastingVote{}
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1474,7 @@ func (x *CastingVote) String() string {
 func (*CastingVote) ProtoMessage() {}
 
 func (x *CastingVote) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1487,7 @@ func (x *CastingVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CastingVote.ProtoReflect.Descriptor instead.
 func (*CastingVote) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{8}
+	return file_block_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CastingVote) GetHeld() bool {
@@ -1378,6 +1511,20 @@ func (x *CastingVote) GetProtected() bool {
 	return false
 }
 
+func (x *CastingVote) GetWitness() uint64 {
+	if x != nil {
+		return x.Witness
+	}
+	return 0
+}
+
+func (x *CastingVote) GetDenial() Denial {
+	if x != nil {
+		return x.Denial
+	}
+	return Denial_DENIAL_NONE
+}
+
 // History describes the snapshots of a volume.
 type History struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -1395,7 +1542,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1554,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1567,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{9}
+	return file_block_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *History) GetSizeMib() uint32 {
@@ -1491,7 +1638,7 @@ type Laggard struct {
 
 func (x *Laggard) Reset() {
 	*x = Laggard{}
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1650,7 @@ func (x *Laggard) String() string {
 func (*Laggard) ProtoMessage() {}
 
 func (x *Laggard) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1663,7 @@ func (x *Laggard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Laggard.ProtoReflect.Descriptor instead.
 func (*Laggard) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{10}
+	return file_block_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Laggard) GetCell() uint64 {
@@ -1552,7 +1699,7 @@ type Pause struct {
 
 func (x *Pause) Reset() {
 	*x = Pause{}
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1564,7 +1711,7 @@ func (x *Pause) String() string {
 func (*Pause) ProtoMessage() {}
 
 func (x *Pause) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1577,7 +1724,7 @@ func (x *Pause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pause.ProtoReflect.Descriptor instead.
 func (*Pause) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{11}
+	return file_block_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Pause) GetNumber() uint32 {
@@ -1614,7 +1761,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1626,7 +1773,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1639,7 +1786,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{12}
+	return file_block_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Scrub) GetIndex() uint64 {
@@ -1692,7 +1839,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_block_proto_msgTypes[13]
+	mi := &file_block_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1704,7 +1851,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[13]
+	mi := &file_block_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1717,7 +1864,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{13}
+	return file_block_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Report) GetStatus() *Status {
@@ -1822,7 +1969,7 @@ type Flight struct {
 
 func (x *Flight) Reset() {
 	*x = Flight{}
-	mi := &file_block_proto_msgTypes[14]
+	mi := &file_block_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +1981,7 @@ func (x *Flight) String() string {
 func (*Flight) ProtoMessage() {}
 
 func (x *Flight) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[14]
+	mi := &file_block_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +1994,7 @@ func (x *Flight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flight.ProtoReflect.Descriptor instead.
 func (*Flight) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{14}
+	return file_block_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Flight) GetTo() uint64 {
@@ -1875,7 +2022,7 @@ type Copy struct {
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_block_proto_msgTypes[15]
+	mi := &file_block_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +2034,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[15]
+	mi := &file_block_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,7 +2047,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{15}
+	return file_block_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Copy) GetSource() uint64 {
@@ -1970,7 +2117,7 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\x8f\x03\n" +
+	"\x04body\"\xc1\x03\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
@@ -1985,8 +2132,14 @@ const file_block_proto_rawDesc = "" +
 	"\bstopping\x18\x96\x01 \x01(\bR\bstopping\x12\"\n" +
 	"\fcpu_pressure\x18\x97\x01 \x01(\bR\vcpuPressure\x129\n" +
 	"\vround_trips\x18) \x03(\v2\x18.colloid.block.RoundTripR\n" +
-	"roundTripsB\v\n" +
-	"\t_room_mib\"C\n" +
+	"roundTrips\x120\n" +
+	"\awitness\x18\t \x01(\v2\x16.colloid.block.WitnessR\awitnessB\v\n" +
+	"\t_room_mib\"_\n" +
+	"\aWitness\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
+	"\afailing\x18\x02 \x01(\bR\afailing\x12\x10\n" +
+	"\x03url\x18\x03 \x01(\tR\x03url\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\"C\n" +
 	"\tRoundTrip\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\"\n" +
 	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\x9e\r\n" +
@@ -2054,11 +2207,13 @@ const file_block_proto_rawDesc = "" +
 	"\n" +
 	"LinksEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x06R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"W\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"\xa0\x01\n" +
 	"\vCastingVote\x12\x12\n" +
 	"\x04held\x18\x01 \x01(\bR\x04held\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x1c\n" +
-	"\tprotected\x18\x03 \x01(\bR\tprotected\"\x8a\x02\n" +
+	"\tprotected\x18\x03 \x01(\bR\tprotected\x12\x18\n" +
+	"\awitness\x18\x04 \x01(\x06R\awitness\x12-\n" +
+	"\x06denial\x18\x05 \x01(\x0e2\x15.colloid.block.DenialR\x06denial\"\x8a\x02\n" +
 	"\aHistory\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\rR\asizeMib\x12#\n" +
 	"\rprotected_mib\x18\x02 \x01(\rR\fprotectedMib\x12\x18\n" +
@@ -2111,7 +2266,12 @@ const file_block_proto_rawDesc = "" +
 	"\rACTION_CREATE\x10\x01\x12\x0f\n" +
 	"\vACTION_JOIN\x10\x02\x12\x11\n" +
 	"\rACTION_DELETE\x10\x03\x12\x12\n" +
-	"\x0eACTION_RECOVER\x10\x04*n\n" +
+	"\x0eACTION_RECOVER\x10\x04*U\n" +
+	"\x06Denial\x12\x0f\n" +
+	"\vDENIAL_NONE\x10\x00\x12\x10\n" +
+	"\fDENIAL_TAKEN\x10\x01\x12\x12\n" +
+	"\x0eDENIAL_MISSING\x10\x02\x12\x14\n" +
+	"\x10DENIAL_NO_ANSWER\x10\x03*n\n" +
 	"\n" +
 	"PauseCause\x12\x1b\n" +
 	"\x17PAUSE_CAUSE_NO_MAJORITY\x10\x00\x12\x14\n" +
@@ -2138,55 +2298,59 @@ func file_block_proto_rawDescGZIP() []byte {
 	return file_block_proto_rawDescData
 }
 
-var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_block_proto_goTypes = []any{
 	(Action)(0),         // 0: colloid.block.Action
-	(PauseCause)(0),     // 1: colloid.block.PauseCause
-	(FileSystem)(0),     // 2: colloid.block.FileSystem
-	(*Command)(nil),     // 3: colloid.block.Command
-	(*Desired)(nil),     // 4: colloid.block.Desired
-	(*Peer)(nil),        // 5: colloid.block.Peer
-	(*Member)(nil),      // 6: colloid.block.Member
-	(*Event)(nil),       // 7: colloid.block.Event
-	(*Host)(nil),        // 8: colloid.block.Host
-	(*RoundTrip)(nil),   // 9: colloid.block.RoundTrip
-	(*Status)(nil),      // 10: colloid.block.Status
-	(*CastingVote)(nil), // 11: colloid.block.CastingVote
-	(*History)(nil),     // 12: colloid.block.History
-	(*Laggard)(nil),     // 13: colloid.block.Laggard
-	(*Pause)(nil),       // 14: colloid.block.Pause
-	(*Scrub)(nil),       // 15: colloid.block.Scrub
-	(*Report)(nil),      // 16: colloid.block.Report
-	(*Flight)(nil),      // 17: colloid.block.Flight
-	(*Copy)(nil),        // 18: colloid.block.Copy
-	nil,                 // 19: colloid.block.Status.LinksEntry
+	(Denial)(0),         // 1: colloid.block.Denial
+	(PauseCause)(0),     // 2: colloid.block.PauseCause
+	(FileSystem)(0),     // 3: colloid.block.FileSystem
+	(*Command)(nil),     // 4: colloid.block.Command
+	(*Desired)(nil),     // 5: colloid.block.Desired
+	(*Peer)(nil),        // 6: colloid.block.Peer
+	(*Member)(nil),      // 7: colloid.block.Member
+	(*Event)(nil),       // 8: colloid.block.Event
+	(*Host)(nil),        // 9: colloid.block.Host
+	(*Witness)(nil),     // 10: colloid.block.Witness
+	(*RoundTrip)(nil),   // 11: colloid.block.RoundTrip
+	(*Status)(nil),      // 12: colloid.block.Status
+	(*CastingVote)(nil), // 13: colloid.block.CastingVote
+	(*History)(nil),     // 14: colloid.block.History
+	(*Laggard)(nil),     // 15: colloid.block.Laggard
+	(*Pause)(nil),       // 16: colloid.block.Pause
+	(*Scrub)(nil),       // 17: colloid.block.Scrub
+	(*Report)(nil),      // 18: colloid.block.Report
+	(*Flight)(nil),      // 19: colloid.block.Flight
+	(*Copy)(nil),        // 20: colloid.block.Copy
+	nil,                 // 21: colloid.block.Status.LinksEntry
 }
 var file_block_proto_depIdxs = []int32{
-	4,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
+	5,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
 	0,  // 1: colloid.block.Desired.action:type_name -> colloid.block.Action
-	5,  // 2: colloid.block.Desired.peers:type_name -> colloid.block.Peer
-	6,  // 3: colloid.block.Desired.members:type_name -> colloid.block.Member
-	8,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
-	10, // 5: colloid.block.Event.status:type_name -> colloid.block.Status
-	9,  // 6: colloid.block.Host.round_trips:type_name -> colloid.block.RoundTrip
-	6,  // 7: colloid.block.Status.members:type_name -> colloid.block.Member
-	19, // 8: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
-	15, // 9: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
-	13, // 10: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
-	14, // 11: colloid.block.Status.pause:type_name -> colloid.block.Pause
-	12, // 12: colloid.block.Status.history:type_name -> colloid.block.History
-	11, // 13: colloid.block.Status.casting_vote:type_name -> colloid.block.CastingVote
-	2,  // 14: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
-	1,  // 15: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
-	10, // 16: colloid.block.Report.status:type_name -> colloid.block.Status
-	18, // 17: colloid.block.Report.unverified:type_name -> colloid.block.Copy
-	17, // 18: colloid.block.Report.flight:type_name -> colloid.block.Flight
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	6,  // 2: colloid.block.Desired.peers:type_name -> colloid.block.Peer
+	7,  // 3: colloid.block.Desired.members:type_name -> colloid.block.Member
+	9,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
+	12, // 5: colloid.block.Event.status:type_name -> colloid.block.Status
+	11, // 6: colloid.block.Host.round_trips:type_name -> colloid.block.RoundTrip
+	10, // 7: colloid.block.Host.witness:type_name -> colloid.block.Witness
+	7,  // 8: colloid.block.Status.members:type_name -> colloid.block.Member
+	21, // 9: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
+	17, // 10: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
+	15, // 11: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
+	16, // 12: colloid.block.Status.pause:type_name -> colloid.block.Pause
+	14, // 13: colloid.block.Status.history:type_name -> colloid.block.History
+	13, // 14: colloid.block.Status.casting_vote:type_name -> colloid.block.CastingVote
+	3,  // 15: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
+	1,  // 16: colloid.block.CastingVote.denial:type_name -> colloid.block.Denial
+	2,  // 17: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
+	12, // 18: colloid.block.Report.status:type_name -> colloid.block.Status
+	20, // 19: colloid.block.Report.unverified:type_name -> colloid.block.Copy
+	19, // 20: colloid.block.Report.flight:type_name -> colloid.block.Flight
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_block_proto_init() }
@@ -2199,14 +2363,14 @@ func file_block_proto_init() {
 		(*Event_Status)(nil),
 	}
 	file_block_proto_msgTypes[5].OneofWrappers = []any{}
-	file_block_proto_msgTypes[9].OneofWrappers = []any{}
+	file_block_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_block_proto_rawDesc), len(file_block_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   17,
+			NumEnums:      4,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -159,7 +159,8 @@ func (b *blockd) open(r *blockReplica) {
 	}
 
 	send := func(m *replica.Message) bool { return b.send(r, m) }
-	process, err := replica.Open(replica.Config{Files: r.files, Now: w.Now, Send: send, Background: background})
+	witness := witnessLink{world: w, isAlive: func() bool { return r.process == process }}
+	process, err := replica.Open(replica.Config{Files: r.files, Now: w.Now, Send: send, Background: background, Witnesses: witness})
 	if err != nil {
 		w.fail("VOLUME", "n%d cannot open %s: %w", b.node.Index, r.group, err)
 		return
@@ -240,7 +241,7 @@ func (b *blockd) isEqual(x, y *blockpb.Status) bool {
 
 // announce tells meshd about the machine.
 func (b *blockd) announce() {
-	host := &blockpb.Host{Port: 1, Stopping: b.isStopping}
+	host := &blockpb.Host{Port: 1, Stopping: b.isStopping, Witness: b.node.world.describeWitness()}
 	if b.node.hasFullDisk {
 		host.RoomMib = new(uint32(0))
 	}
@@ -432,9 +433,7 @@ func (r *blockReplica) describe(s replica.Status) *blockpb.Status {
 		status.LastIndex = s.LastIndex
 	}
 
-	if s.State.Ticket.Exists() {
-		status.CastingVote = &blockpb.CastingVote{Held: s.Casting.Held, Denied: s.Casting.Denied, Protected: s.Casting.Protected}
-	}
+	status.CastingVote = s.Casting.Report()
 	if s.Scrub.Index != 0 {
 		status.Scrub = &blockpb.Scrub{Index: s.Scrub.Index, Sum: s.Scrub.Sum}
 	}

@@ -24,6 +24,7 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	isDefault := seed%variantOneIn != 0
 	s.Signed = isDefault || seed%(2*variantOneIn) != 0
 	s.Synchronous = isDefault
+	s.Witness = isDefault && cells == 2 && seed%2 == 1
 	if g.has(NetworkFaults) && g.random.IntN(2) == 0 {
 		s.Network = NetworkOptions{Loss: g.random.Float64() * 0.05, DelayMax: g.milliseconds(1, 40)}
 	}

@@ -64,11 +64,13 @@ func (w *World) mayBeUnavailable(h *groupHistory) bool {
 		voters++
 	}
 
-	// Only an owner has the casting vote for sure. A former one may have its successor's ticket in its log.
+	// Without a witness, only an owner has the casting vote for sure. A former one may have its successor's ticket in its log.
 	for _, m := range h.members {
 		isHolder := m.Replica == h.ticket.Replica && wire.CellID(m.Cell) == h.owner
-		if isHolder && slices.ContainsFunc(w.nodes, func(n *Node) bool { return hasReplica(n, m) }) {
+		canWin := func(n *Node) bool { return hasReplica(n, m) && (isHolder || n.blockd.canWinTickets(m.Replica)) }
+		if m.Voter && slices.ContainsFunc(w.nodes, canWin) {
 			present++
+			break
 		}
 	}
 

@@ -25,6 +25,7 @@ type Scenario struct {
 	Faults    []Fault         // sorted by time
 	// Signed requires the operator's signatures, and Synchronous selects that kind for all volumes. "colloid init" does both.
 	Signed, Synchronous bool
+	Witness             bool // see Options.Witness
 	// Prepare, if set, is called when the cluster has formed, before the first fault. Tests use it to
 	// break rules.
 	Prepare func(w *World)
@@ -73,6 +74,7 @@ func (r Result) String() string {
 func (s Scenario) options(trace func(line string)) Options {
 	options := Options{Seed: s.Seed, Cells: s.Cells, Network: s.Network, NAT: s.NAT, Trace: trace}
 	options.Synchronous = s.Synchronous
+	options.Witness = s.Witness
 	options.Distances = s.Distances
 	options.Releases = s.Releases
 	if s.Routing {

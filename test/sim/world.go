@@ -38,7 +38,9 @@ type Options struct {
 	Tracking bool
 	// Synchronous gives each machine a blockd, and makes the volumes of the Write fault synchronous.
 	Synchronous bool
-	Timing      cell.Timing
+	// Witness gives the machines a witness from the start; see World.SetWitness.
+	Witness bool
+	Timing  cell.Timing
 	// Trace, if set, receives one line per notable event, for failure reports.
 	Trace func(line string)
 	// Debug, if set, receives the cells' debug logs.
@@ -65,6 +67,7 @@ type World struct {
 	network network
 	volumes volumeHistory
 	signing signing
+	witness witness
 	Steps   uint64
 	hash    runHash
 	Failure error  // first violation; Run stops there

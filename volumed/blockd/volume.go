@@ -395,7 +395,9 @@ func (v *volume) retire() error {
 	}
 
 	path := prefix + time.Now().UTC().Format("20060102T150405.000Z")
-	if notes := v.last.Notes; len(notes.Won) > 0 || notes.Diverged {
+	isOwn := func(m store.Member) bool { return m.Voter && m.Replica == v.identity.Replica }
+	wasAlone := v.last.State.CountVoters() == 1 && slices.ContainsFunc(v.last.State.Members, isOwn)
+	if notes := v.last.Notes; len(notes.Won) > 0 || notes.Diverged || wasAlone {
 		path += blockpb.UnmergedSuffix
 	}
 	return v.moveTo(path) // fails if the name is taken
@@ -511,13 +513,6 @@ func (v *volume) handOver() (done bool) {
 	return status.HasLeader && !status.Leading
 }
 
-func describeCastingVote(s *replica.Status, status *blockpb.Status) {
-	status.Diverged = s.Notes.Diverged
-	if s.State.Ticket.Exists() {
-		status.CastingVote = &blockpb.CastingVote{Held: s.Casting.Held, Denied: s.Casting.Denied, Protected: s.Casting.Protected}
-	}
-}
-
 func (v *volume) publish(s *replica.Status) {
 	status := &blockpb.Status{
 		Group: v.group, Volume: v.identity.Volume, Generation: v.identity.Generation, Replica: v.identity.Replica,
@@ -536,7 +531,8 @@ func (v *volume) publish(s *replica.Status) {
 	}
 
 	describeSickness(s, status)
-	describeCastingVote(s, status)
+	status.CastingVote = s.Casting.Report()
+	status.Diverged = s.Notes.Diverged
 	status.Links = v.describeLinks()
 	status.Pause = v.pauses.last
 	status.DiskFaults = v.faults.recent()

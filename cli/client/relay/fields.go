@@ -43,7 +43,7 @@ var shownFields = map[string]string{
 		"State Owner Serving MovingTo Epoch Failover Bytes Factor Replicas Committed AtRisk FailoverAfterSeconds MaxLossSeconds " +
 		"Candidates SnapshotSeconds BackupSeconds LastBackup Losses RoomBytes HistoryBytes",
 	"api.VolumeReplica": "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem " +
-		"Damaged Mixed CastingVote InStepUntil Diverged AllocatedBytes RetiredBytes",
+		"Damaged Mixed CastingVote Denial InStepUntil Diverged AllocatedBytes RetiredBytes",
 	"api.VolumeSnapshot": "Epoch Number Time",
 	"api.VolumeLoss":     "ID Period Unfenced Acknowledged",
 	"api.Period":         "From To",

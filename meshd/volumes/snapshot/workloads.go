@@ -96,6 +96,13 @@ func (c *Driver) CheckCreation() error { return nil }
 
 // CheckSettings implements volumes.Driver.
 func (c *Driver) CheckSettings(key string, spec *workload.Spec, merged *volumes.Demand) error {
+	// A file need not name the kind of its volumes, so the parser cannot always refuse this.
+	timesTakeover := spec.FailoverAfterSeconds != 0 || spec.MaxLossSeconds != 0
+	if timesTakeover && spec.ReplicationFactor == 2 && spec.Failover != workload.FailoverAP {
+		return fmt.Errorf("two replicas of the snapshot volume %s cannot elect an owner\n"+
+			"  Remove failover_after and max_loss, or raise replication_factor.", spec.GroupName(key))
+	}
+
 	if least := workload.MaxLossMin(merged.EverySeconds, merged.FailoverAfter); merged.MaxLoss < least {
 		return fmt.Errorf("the max_loss of group %s cannot be met with the settings of its workloads\n"+
 			"  Raise it to %v, or lower every= or failover_after.", spec.GroupName(key), time.Duration(least)*time.Second)

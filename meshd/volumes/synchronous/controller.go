@@ -216,7 +216,7 @@ func (c *Driver) Tick() {
 		if b.Port != 0 { // otherwise blockd does not listen, and the key is deleted
 			value = encode(&blockpb.Host{
 				Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, DeficitMib: b.DeficitMib,
-				RoundTrips: c.measure(), Stopping: b.Stopping, CpuPressure: b.CpuPressure,
+				RoundTrips: c.measure(), Stopping: b.Stopping, CpuPressure: b.CpuPressure, Witness: publicPart(b.Witness),
 			})
 		}
 		c.publish(hostName, value)

@@ -387,7 +387,7 @@ func (g *group) desired() *blockpb.Desired {
 		d.Volume = g.creating
 	case g.local == nil:
 		return nil
-	case g.recoverTo != 0 && (g.hasCurrent() || g.triage.canRescue()):
+	case g.recoverTo != 0 && (g.hasCurrent() || g.triage.canRescue() || g.triage.hasFork()):
 		d.Action = blockpb.Action_ACTION_RECOVER
 		d.Volume = current.volume
 		d.Generation = g.recoverTo
@@ -457,7 +457,7 @@ func (g *group) isClosedByFailure() bool {
 // owner that has lost its majority for the moment keeps its mount.
 func (g *group) shouldMount() bool {
 	owner, _ := g.owner()
-	if owner != g.self || g.isMoving() {
+	if owner != g.self || g.isMoving() || g.triage.isForked() {
 		return false
 	}
 	if g.demand == nil {
@@ -774,7 +774,7 @@ func offline(old *blockpb.Report, problem string) *blockpb.Report {
 		Members: s.Members, MembersIndex: s.MembersIndex, Committed: s.Committed, Problem: problem, Diverged: s.Diverged,
 	}
 	if s.CastingVote != nil {
-		status.CastingVote = &blockpb.CastingVote{Denied: s.CastingVote.Denied}
+		status.CastingVote = &blockpb.CastingVote{Denied: s.CastingVote.Denied, Witness: s.CastingVote.Witness}
 	}
 
 	return &blockpb.Report{Status: status, Led: old.Led, Rival: old.Rival, Offline: true, Scrubbed: old.Scrubbed,

@@ -77,6 +77,8 @@ func (g *group) promote(epoch uint64) error {
 	case g.epoch() != epoch || g.recoverTo != 0:
 		// The request is repeated or out of date: the volume has had a new leader since, or is being recovered.
 		return nil
+	case g.triage.hasFork():
+		g.triage.forceRecovery()
 	case g.hasCurrent() && g.local.Leading:
 		// An earlier request has just worked. The epoch changes only with this cell's next report.
 		return nil

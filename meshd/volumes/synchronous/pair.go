@@ -36,13 +36,42 @@ func (t triage) hasDiverged() bool {
 	return slices.ContainsFunc(t.replicas(), func(cell wire.CellID) bool { return t.reports[cell].Status.Diverged })
 }
 
+// isSiblingOf reports whether two generations of a volume come from promotions that did not know of each other.
+func (id identity) isSiblingOf(other identity) bool {
+	return id != other && id.volume == other.volume && id.recoveries() == other.recoveries()
+}
+
+// isForked reports whether a cell has a sibling of the current generation. Neither is newer, so both stop until the next promotion.
+func (t triage) isForked() bool {
+	for _, report := range t.reports {
+		if identityOf(report.Status).isSiblingOf(t.current()) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasFork reports whether the volume is forked, and could continue from this cell's replica.
+func (t triage) hasFork() bool {
+	isLatest := t.hasCurrent() || identityOf(t.local).isSiblingOf(t.current())
+	return t.isForked() && isLatest && t.local.GetComplete()
+}
+
+// choiceHint says how to continue a volume that has two histories.
+func (t triage) choiceHint() string {
+	return "Choose the host whose data should continue, and run `" + cmdline.Format("colloid volumes promote %s --owner HOST", t.name) +
+		"`. Colloid keeps the other host's data."
+}
+
 // describeMinority explains why the voters that are up cannot have an owner.
 func (r reporter) describeMinority() (obstacle, hint string) {
 	q := r.quorum()
 	if r.triage.hasDiverged() {
 		return "both replicas have stopped, because each may have writes that the other lacks",
-			"This happens if a host's disk is restored to an earlier state. Choose the host whose data should continue, and run `" +
-				cmdline.Format("colloid volumes promote %s --owner HOST", r.name) + "`. Colloid keeps the other host's data."
+			"This happens if a host's disk or the witness is restored to an earlier state. " + r.triage.choiceHint()
+	}
+	if obstacle, hint := r.describeDenial(); obstacle != "" {
+		return obstacle, hint
 	}
 
 	if q.size() == 2 && q.count(r.isUp) == 1 {

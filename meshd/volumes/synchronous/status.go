@@ -38,6 +38,7 @@ func (c *Driver) Status(s *api.Status) {
 	c.describeDistances(s)
 	c.describeLinks(s)
 	c.describeSpace(s)
+	c.describeWitness(s)
 	c.suggestSynchronous(s)
 	before := len(s.Volumes)
 	for _, g := range c.sortedGroups() {
@@ -140,7 +141,8 @@ func (r reporter) describe() api.VolumeStatus {
 		v.Factor = min(r.demand.Factor, max(r.countAllowing(), len(r.members())))
 	}
 
-	if r.waitsForOwner() || !r.quorum().survivesAnyLoss() {
+	v.Witness = witnessID(r.configuration().GetCastingVote().GetWitness())
+	if !r.failsOver() {
 		v.Failover = "none"
 	} else {
 		v.FailoverAfterSeconds = r.failoverAfter()
@@ -177,6 +179,10 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 		AllocatedBytes: uint64(s.AllocatedMib) << 20, RetiredBytes: uint64(s.RetiredMib) << 20}
 	if current := r.current(); identityOf(s) != current {
 		switch {
+		case identityOf(s).isSiblingOf(current):
+			replica.Diverged = true
+			replica.HasData = s.Complete && s.Formatted
+			replica.Head.Number = 1
 		case s.Volume == current.volume && identityOf(s).recoveries() < current.recoveries():
 			r.raise(api.AlarmVolumeStaleCopy.Warning(
 				fmt.Sprintf("%v has an unused copy from before the forced recovery", cell),
@@ -201,8 +207,9 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	}
 
 	replica.Damaged = s.Damaged
-	replica.Diverged = s.Diverged
+	replica.Diverged = s.Diverged || r.triage.isForked()
 	replica.CastingVote = s.CastingVote != nil && !s.CastingVote.Denied
+	replica.Denial = denialNames[s.CastingVote.GetDenial()]
 	replica.InStepUntil = inStepTime(r.reports[cell])
 	replica.Mixed = isMixed(r.reports[cell])
 	isLastResort := (s.Rescuable || replica.Mixed) && !r.triage.canElect()
@@ -327,6 +334,9 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	case r.awaitsPeers():
 	case !r.Exists():
 		return r.creationObstacle()
+	case r.triage.isForked():
+		return "the volume has stopped, because two hosts were promoted independently, and each may have writes that the other lacks",
+			r.triage.choiceHint()
 	case !r.hasMajority() && owner != 0 && !r.hasData(r.current().volume):
 		return "the host that was creating the volume is down",
 			"Bring that host back. Or delete the workload, run `" + cmdline.Format("colloid volumes rm %s", r.name) +

@@ -71,7 +71,7 @@ func (g *group) Gate() (start, stop bool, why string) {
 		return false, false, "waiting for blockd"
 	case !g.hasCurrent() || g.local.Damaged:
 		return false, true, "this host has lost its volume's data: see `colloid volumes`"
-	case g.local.Diverged:
+	case g.local.Diverged || g.triage.isForked():
 		return false, true, "the replicas of its volume differ: see `colloid volumes`"
 	case g.isMoving():
 		return false, true, "its volume is moving"

@@ -2,11 +2,13 @@ package replica
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"colloid.net/ipc/blockpb"
 	"colloid.net/volumed/blockd/store"
 )
 
@@ -28,14 +30,18 @@ const (
 	witnessRetry = 10 * time.Second
 )
 
-// ErrRefused is a witness's answer for a ticket that is taken, retired or missing.
-var ErrRefused = errors.New("the witness does not have a free ticket for this replica")
+var (
+	// ErrRefused is a witness's answer for a ticket that is taken or retired.
+	ErrRefused = errors.New("the witness does not have a free ticket for this replica")
+	// ErrMissing is its answer for a ticket that it does not know, and wraps ErrRefused.
+	ErrMissing = fmt.Errorf("%w: it has no such ticket", ErrRefused)
+)
 
 // Witnesses reaches the services that keep tickets. A request goes to the witness that its ticket names, whatever host policy
 // says by then. Each request ends within a few seconds with a call of done, which the driver makes as it would call a method of
 // the replica. A request that has failed may still take effect at any later time.
 type Witnesses interface {
-	// Current returns the ID of the witness for new tickets, or 0 if there is none.
+	// Current returns the ID of the witness for new tickets, or 0 if there is none that works.
 	Current() uint64
 	// Issue stores a free ticket under a number that was never used.
 	Issue(witness uint64, done func(number uint64, err error))
@@ -141,12 +147,12 @@ func (c *castingVote) isHeld() bool {
 	return c.hasWon() && !slices.ContainsFunc(c.needed(), lacksNote) && !c.hasDiverged()
 }
 
-// isOutOfReach reports whether a ticket names another replica, or the last claim of it has failed.
+// isOutOfReach reports whether a ticket names another replica, or the last request about it has failed.
 func (c *castingVote) isOutOfReach(t store.Ticket) bool {
 	if t.Witness == 0 {
 		return t.Replica != c.id
 	}
-	return t == c.denied || c.config.Witnesses == nil
+	return t == c.denied || t == c.renewal.unreadable || c.config.Witnesses == nil
 }
 
 // repeat is called with each response that Raft sends to itself, which it does once the disk has the vote or the entry.
@@ -272,6 +278,7 @@ func (c *castingVote) claim() error {
 func (c *castingVote) win(ticket store.Ticket) error {
 	c.won = ticket.AppendTo(c.won)
 	c.denied = store.Ticket{}
+	c.renewal.unreadable = store.Ticket{}
 
 	notes := c.store.Notes()
 	if slices.Contains(notes.Won, ticket) {
@@ -290,19 +297,48 @@ func (r *Replica) setNotes(notes store.Notes) error {
 type Casting struct {
 	// Held is set while the replica can commit without its peer.
 	Held bool
-	// Denied is set if the replica cannot get the casting vote now: a ticket names the peer, or the last claim has failed.
+	// Denied is set if the replica cannot get the casting vote now: a ticket names the peer, or the last request about it has failed.
 	Denied bool
-	// Denial is the error of that claim, or nil.
+	// Denial is the error of that request, or nil.
 	Denial error
 	// Protected is set while there is a leader, every commit is on both disks, and both have saved a ticket that is still free.
 	Protected bool
+	// Renewing is set while a ticket that gave such protection is being replaced by another from the same witness. Either replica
+	// could win both, so the volume is as safe as before.
+	Renewing bool
+	// Tickets are those that the casting vote requires, oldest first.
+	Tickets []store.Ticket
 }
 
 func (c *castingVote) status() Casting {
 	needed := c.needed()
 	status := Casting{Held: c.isHeld(), Denied: slices.ContainsFunc(needed, c.isOutOfReach), Protected: c.renewal.isProtected()}
-	if slices.Contains(needed, c.denied) {
+	status.Renewing = !status.Protected && c.renewal.isRoutine()
+	status.Tickets = needed
+
+	switch {
+	case slices.Contains(needed, c.denied):
 		status.Denial = c.denial
+	case slices.Contains(needed, c.renewal.unreadable):
+		status.Denial = c.renewal.readError
 	}
 	return status
+}
+
+// Report returns the description for meshd, which is nil if the volume has no casting vote.
+func (c Casting) Report() *blockpb.CastingVote {
+	if len(c.Tickets) == 0 {
+		return nil
+	}
+
+	vote := &blockpb.CastingVote{Held: c.Held, Denied: c.Denied, Protected: c.Protected || c.Renewing, Witness: c.Tickets[0].Witness}
+	switch {
+	case errors.Is(c.Denial, ErrMissing):
+		vote.Denial = blockpb.Denial_DENIAL_MISSING
+	case errors.Is(c.Denial, ErrRefused):
+		vote.Denial = blockpb.Denial_DENIAL_TAKEN
+	case c.Denial != nil:
+		vote.Denial = blockpb.Denial_DENIAL_NO_ANSWER
+	}
+	return vote
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/blockpb"
 	"colloid.net/volumed/blockd/store"
 )
 
@@ -280,7 +281,13 @@ func TestAnIdlePairRestsAndRenewsHourly(t *testing.T) {
 	p.noScrubs = true
 	old, requests := p.owner.ticket(), p.counts["witness requests"]
 
-	p.runFor(ticketLife + time.Minute)
+	p.runFor(ticketLife - 30*time.Second)
+	p.catch("the renewal", func() bool {
+		p.expect(p.owner.status().Casting.Report().Protected && p.spare.status().Casting.Report().Protected, "no reason for an alarm")
+		return p.witnesses.objects[nameOf(old)] == ticketRetired
+	})
+
+	p.runFor(time.Minute)
 	p.expect(p.witnesses.objects[nameOf(old)] == ticketRetired, "the old ticket to be retired")
 	p.expect(p.counts["witness requests"] == requests+3, "one issue, one check and one retirement")
 	p.expect(p.owner.replica.Rest.IsPossible() && p.spare.replica.Rest.IsPossible(), "both replicas to rest")
@@ -307,7 +314,7 @@ func TestTheOwnerOfAPairGoesOnAlone(t *testing.T) {
 
 				p.runFor(8 * time.Second)
 				status := p.owner.status()
-				p.expect(status.Casting.Held && !status.Casting.Protected && status.Lease > p.now, "a lease without protection")
+				p.expect(status.Casting.Held && !status.Casting.Report().Protected && status.Lease > p.now, "a lease without protection")
 
 				p.heal()
 				p.spare.switchOn()
@@ -482,15 +489,20 @@ func TestTicketsNameTheOwnerWhileTheWitnessIsDown(t *testing.T) {
 	})
 }
 
-func TestASpareThatCannotReadTheTicketIsNoProtection(t *testing.T) {
+func TestASpareThatCannotReadTheTicketSaysSo(t *testing.T) {
 	forPairs(t, noWitness, func(p *pair) {
 		p.witnesses.current = firstWitness
 		p.witnesses.blocked = p.spare
-		p.runFor(5 * time.Second)
-		p.expect(!p.owner.status().Casting.Protected, "no protection")
+		p.runFor(witnessTimeout / 2)
+		p.expect(!p.owner.status().Casting.Protected, "no protection before the answer")
+
+		p.runFor(2 * witnessTimeout)
+		vote := p.spare.status().Casting.Report()
+		p.expect(vote.Protected && vote.Denied && vote.Denial == blockpb.Denial_DENIAL_NO_ANSWER, "two copies without a failover")
 
 		clear(p.witnesses.objects)
 		p.witnesses.blocked = nil
+		p.runFor(2 * witnessRetry)
 		p.awaitProtection()
 		p.owner.switchOff()
 		p.spare.expectFlushWithin(15 * time.Second)

@@ -54,9 +54,10 @@ func (r *Replica) hasDiverged() bool { return r.store.Notes().Diverged }
 
 func (l *lineage) position() Position {
 	state := &l.store.State
+	hasAsked := l.isLeader() || l.renewal.isChecked() || l.renewal.unreadable == state.Ticket
 	return Position{
 		Index: state.Index, Term: state.Term, Ticket: state.Ticket, Election: state.Election,
-		IsSaved: l.casting.saved.committed == state.Ticket, IsChecked: l.renewal.isChecked(), IsSpent: l.renewal.isSpent(),
+		IsSaved: l.casting.saved.committed == state.Ticket, IsChecked: hasAsked, IsSpent: l.renewal.isSpent(),
 		HasDiverged: l.hasDiverged(),
 	}
 }

@@ -28,6 +28,12 @@ type renewal struct {
 	checked store.Ticket   // the last one that this process has found free, as a follower
 	checks  errand
 
+	unreadable store.Ticket // the ticket of the last check, if the witness has not answered
+	readError  error        // and the reason
+
+	protective  store.Ticket // the last ticket that has protected the volume, until the next claim
+	protectedIn uint64       // the term of that ticket
+
 	// The rest belongs to a leader.
 	renewed   time.Duration // when it last proposed a ticket for two voters
 	unfit     time.Duration // when the peer was last behind, or otherwise a reason to claim
@@ -42,6 +48,7 @@ type renewal struct {
 func (n *renewal) isSpent() bool { return slices.Contains(n.spent, n.store.State.Ticket) }
 
 func (n *renewal) spend(ticket store.Ticket) {
+	n.protective = store.Ticket{}
 	if !slices.Contains(n.spent, ticket) {
 		n.spent = ticket.AppendTo(n.spent)
 	}
@@ -93,6 +100,7 @@ func (n *renewal) wantsIssue() bool {
 
 // watchPeer is called on each tick of a leader, after castingVote.lead.
 func (n *renewal) watchPeer() {
+	n.noteProtection()
 	if !n.store.State.Ticket.Exists() {
 		return
 	}
@@ -149,16 +157,22 @@ func (n *renewal) isChecked() bool {
 
 // check is called on each tick of a follower. It finds out before a failover whether a claim could succeed.
 func (n *renewal) check() {
+	n.noteProtection()
 	if n.isChecked() || n.config.Witnesses == nil || !n.checks.isDue(n.now()) {
 		return
 	}
 
 	ticket := n.store.State.Ticket
 	n.config.Witnesses.Check(ticket, n.checks.begin(n.Replica, func(err error) error {
-		if err == nil {
+		n.unreadable = store.Ticket{}
+		switch {
+		case err == nil:
 			n.checked = ticket
-		} else if errors.Is(err, ErrRefused) {
+		case errors.Is(err, ErrRefused):
 			n.spend(ticket)
+		default:
+			n.unreadable = ticket
+			n.readError = err
 		}
 		return nil
 	}))
@@ -168,9 +182,29 @@ func (n *renewal) check() {
 func (n *renewal) isProtected() bool {
 	ticket := n.store.State.Ticket
 	isShared := n.lineage.isSavedByBoth() && n.lineage.peerChecked == ticket.Index
-	hasLeader := n.leading() || (!n.isLeader() && n.hearsLeader())
 	isLatest := n.isFresh() && len(n.casting.needed()) == 1
-	return hasLeader && isLatest && isShared
+	return n.hasLeader() && isLatest && isShared
+}
+
+func (n *renewal) hasLeader() bool { return n.leading() || (!n.isLeader() && n.hearsLeader()) }
+
+// noteProtection is called on each tick while there is a leader.
+func (n *renewal) noteProtection() {
+	if n.isProtected() || !n.store.State.Ticket.Exists() {
+		n.protective = n.store.State.Ticket
+		n.protectedIn = n.store.State.Term
+	}
+}
+
+// isRoutine reports whether nothing but a new ticket from the same witness has happened since the volume was last protected.
+func (n *renewal) isRoutine() bool {
+	state := &n.store.State
+	if n.protective.Witness == 0 || n.protectedIn != state.Term || state.CountVoters() != 2 {
+		return false
+	}
+
+	isForeign := func(t store.Ticket) bool { return t.Witness != n.protective.Witness }
+	return n.hasLeader() && n.isFresh() && !slices.ContainsFunc(n.casting.needed(), isForeign)
 }
 
 // nextToRetire returns the oldest ticket that the witness should now refuse to everyone, if any. A replica that has not saved
