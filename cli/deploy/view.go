@@ -13,8 +13,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// measureTimeout is how long a plan waits for the round trips of hosts that have just joined or changed their policy.
-const measureTimeout = 5 * time.Second
+// reportTimeout is how long a plan waits for hosts that have just started, joined or changed their policy.
+const reportTimeout = 10 * time.Second
 
 // Change is a plan on which two hosts agree, with the state that it was made from.
 type Change struct {
@@ -36,7 +36,7 @@ func Compare(s *client.Session, goal plan.Goal) (*Change, error) {
 	}
 
 	var c *Change
-	deadline := time.Now().Add(measureTimeout)
+	deadline := time.Now().Add(reportTimeout)
 	err := client.Poll(context.Background(), 250*time.Millisecond, func() (_ bool, err error) {
 		c, err = agreeOnPlan(s, goal)
 		return err != nil || !c.IsProvisional || time.Now().After(deadline), err

@@ -16,8 +16,6 @@ type commitPrice struct {
 	degraded time.Duration // while the nearest follower is down; 0 if unknown
 }
 
-func (p commitPrice) isAffordable() bool { return p.usual <= workload.SyncRoundTripMax }
-
 func (p commitPrice) isNear() bool { return max(p.usual, p.degraded) <= workload.NearRoundTrip }
 
 // String returns the details of a message.
@@ -35,14 +33,9 @@ func (p commitPrice) String() string {
 
 // price returns the price of a new synchronous volume on the best cell that could own it, if that has been measured.
 func (g volumeGroup) price(status *api.Status) (best commitPrice, isKnown bool) {
-	factor := 0
-	for _, d := range g.members {
-		factor = max(factor, int(d.Spec.ReplicationFactor))
-	}
-
 	cells := replicaCells(status)
-	factor = min(cmp.Or(factor, workload.ReplicationFactorDefault), len(cells))
-	if factor < 3 {
+	factor := min(g.factor(), len(cells))
+	if factor < 2 {
 		return best, false // the owner acknowledges writes alone
 	}
 
@@ -90,11 +83,4 @@ func followerRoundTrips(status *api.Status, owner *api.CellInfo, cells []*api.Ce
 
 	slices.Sort(chosen)
 	return chosen
-}
-
-// isMeasured reports whether each live cell that allows synchronous volumes knows its distance to two others.
-func isMeasured(status *api.Status) bool {
-	return !slices.ContainsFunc(replicaCells(status), func(cell *api.CellInfo) bool {
-		return cell.State == api.MemberAlive && len(status.SyncRoundTrips[cell.ID]) < 2
-	})
 }

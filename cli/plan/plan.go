@@ -41,7 +41,7 @@ type Plan struct {
 	// Fills has the volumes that have a [Source].
 	Fills    []*Fill
 	Findings []Finding
-	// IsProvisional says that the kind of a new volume depends on round trips that the hosts may still be measuring.
+	// IsProvisional says that a new volume is refused because of hosts that may only be starting.
 	IsProvisional bool
 }
 

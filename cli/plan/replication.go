@@ -2,6 +2,7 @@ package plan
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -43,28 +44,38 @@ func (p *planner) chooseReplication(g volumeGroup) {
 	}
 
 	var description string
-	switch existing := g.existingKind(status, p.usersOf(g.name)); {
+	existing := g.existingKind(status, p.usersOf(g.name))
+	isChosen := cmp.Or(kind, existing) == workload.ReplicationDefault
+	switch {
 	case existing != workload.ReplicationDefault:
 		kind = cmp.Or(kind, existing)
-	case kind == workload.ReplicationDefault:
-		kind, description = g.chooseKind(status)
-		p.IsProvisional = p.IsProvisional || !g.isSettled(status)
+	case isChosen:
+		kind, description, err = g.chooseKind(status)
+		if err != nil {
+			p.IsProvisional = true
+			p.refuse(CodeInvalid, first.Key, "%s: cannot create volume %s: %v", first.Name(), g.name, err)
+			return
+		}
 	case kind == workload.ReplicationSync:
 		if price, isKnown := g.price(status); isKnown && !price.isNear() {
 			description = fmt.Sprint("is synchronous", detail, price)
 		}
 	}
 
+	if err := g.adopt(kind); err != nil {
+		if isChosen && kind == workload.ReplicationSync {
+			err = fmt.Errorf("%w%s", err, snapshotRemedy)
+		}
+		p.refuse(CodeInvalid, first.Key, "%v", err)
+		return
+	}
 	if description != "" {
 		p.note(CodeNewVolume, first, nil, fmt.Sprintf("%s: the new volume %s %s", first.Name(), g.name, description))
 	}
-	if kind != workload.ReplicationSync {
-		return
-	}
-	if err := g.makeSynchronous(); err != nil {
-		p.refuse(CodeInvalid, first.Key, "%v", err)
-	}
 }
+
+const snapshotRemedy = detail + "For a volume that is copied in the background, set `replication snapshot`. " +
+	"A failover then loses the latest writes."
 
 // requestedKind returns the kind that the files name, if they do.
 func (g volumeGroup) requestedKind() (kind workload.Replication, err error) {
@@ -113,53 +124,65 @@ func (g volumeGroup) existingKind(status *api.Status, users []*workload.Spec) wo
 	return workload.ReplicationDefault
 }
 
-// isSettled reports whether further measurements of round trips could not change the kind of a new group.
-func (g volumeGroup) isSettled(status *api.Status) bool {
-	hasNoChoice := g.snapshotSetting() != "" || len(replicaCells(status)) < 3 || len(g.ownerCells(status)) == 0
-	if hasNoChoice {
-		return true
+// chooseKind chooses the kind of a new group, and describes it to the operator. The group is synchronous unless no host allows
+// that. If the hosts' refusals would leave it without an owner or without a second copy, the operator has to choose.
+func (g volumeGroup) chooseKind(status *api.Status) (kind workload.Replication, description string, err error) {
+	members, replicas := memberCells(status), replicaCells(status)
+	var reasons string
+	for _, cell := range members {
+		if reason := status.SyncRefusals[cell.ID]; reason != "" {
+			reasons += detail + nameOfCell(cell) + ": " + reason
+		}
 	}
 
-	// A first measurement is often too long, so only an acceptable one is final.
-	p, isKnown := g.price(status)
-	return isKnown && p.isAffordable() && isMeasured(status)
+	const allow = detail + "To allow them, run `colloid cluster policy add mountd 'sync_volumes true' --replace`, " +
+		"and check each host with `colloid doctor`."
+	remedy := cmp.Or(reasons, allow) + snapshotRemedy
+	switch {
+	case len(replicas) == 0 && reasons == "":
+		return workload.ReplicationSnapshot, "is replicated by snapshots\n  A failover loses the writes since the last snapshot, " +
+			"because no host allows synchronous volumes." + allow, nil
+	case len(replicas) == 0:
+		return kind, "", errors.New("no host accepts synchronous volumes at present" + remedy)
+	case len(g.ownerCells(status)) == 0 && slices.ContainsFunc(members, g.couldRunOn):
+		return kind, "", errors.New("no host that can run the workload accepts synchronous volumes" + remedy)
+	case len(replicas) == 1 && len(members) > 1 && g.factor() > 1:
+		return kind, "", fmt.Errorf("only %s accepts synchronous volumes, so the volume would have one copy%s\n"+
+			"  To accept one copy, set `replication sync`.", nameOfCell(replicas[0]), remedy)
+	}
+
+	description = "is synchronous" + g.promise(status)
+	if price, isKnown := g.price(status); isKnown {
+		description += fmt.Sprint(detail, price)
+	}
+	return workload.ReplicationSync, description, nil
 }
 
-// chooseKind chooses the kind of a new group, and describes it to the operator.
-func (g volumeGroup) chooseKind(status *api.Status) (kind workload.Replication, description string) {
-	p, isKnown := g.price(status)
-	var reason string
-	switch replicas, owners := replicaCells(status), g.ownerCells(status); {
-	case g.snapshotSetting() != "":
-		reason = g.snapshotSetting()
-	case len(replicas) < 3:
-		reason = syncShortage(status)
-	case len(owners) == 0:
-		reason = "no host that allows synchronous volumes can run the workload"
-	case !isKnown:
-		reason = "the hosts have not measured their round trips to each other\n  Test the connections with `colloid network check`."
-	case !p.isAffordable():
-		reason = fmt.Sprintf("each fsync would wait for a round trip of %d ms\n"+
-			"  To accept that delay, set `replication sync`.", p.usual.Milliseconds())
-	default:
-		promise := "\n  Data saved with fsync survives a failover. Other writes from about the last " + g.unsyncedPeriod() +
-			" can be lost, as in a power cut."
-		if absent := namesOfDownCells(replicas); len(replicas)-len(absent) < 3 {
-			promise = ", but cannot start until three of its hosts are up (waiting for " + strings.Join(absent, ", ") + ")"
-		} else if len(owners) == 1 {
-			promise = ", but cannot fail over while only one host can run the workload"
-		}
+// factor returns the number of replicas that the group asks for.
+func (g volumeGroup) factor() (factor int) {
+	for _, d := range g.members {
+		factor = max(factor, int(d.Spec.ReplicationFactor))
+	}
+	return cmp.Or(factor, workload.ReplicationFactorDefault)
+}
 
-		return workload.ReplicationSync, fmt.Sprint("is synchronous", promise, detail, p)
+// promise continues the sentence that announces a new synchronous volume.
+func (g volumeGroup) promise(status *api.Status) string {
+	members := memberCells(status)
+	absent := namesOfDownCells(members)
+	switch {
+	case 2*len(absent) >= len(members): // the volume might exist on the others
+		return ", but waits until " + strings.Join(absent, " or ") + " returns or is removed"
+	case g.factor() == 1:
+		return ", and has one copy"
+	case len(members) == 1:
+		return ", and has one copy until you add a host"
+	case len(g.ownerCells(status)) == 1:
+		return ", but cannot fail over while only one host can run the workload"
 	}
 
-	cause, remedy, hasRemedy := strings.Cut(reason, detail)
-	description = "is replicated by snapshots\n  A failover loses the writes since the last snapshot.\n" +
-		"  Replication is not synchronous, because " + cause + "."
-	if hasRemedy {
-		description += detail + remedy
-	}
-	return workload.ReplicationSnapshot, description
+	return "\n  Data saved with fsync survives a failover. Other writes from about the last " + g.unsyncedPeriod() +
+		" can be lost, as in a power cut."
 }
 
 // unsyncedPeriod returns for how long a synchronous volume may leave data in its owner's memory alone.
@@ -170,21 +193,6 @@ func (g volumeGroup) unsyncedPeriod() string {
 		}
 	}
 	return "30 seconds"
-}
-
-// snapshotSetting describes a setting that rules out a synchronous volume, or returns "".
-func (g volumeGroup) snapshotSetting() string {
-	for _, d := range g.members {
-		if setting := d.Spec.SnapshotSetting(); setting != "" {
-			return nameOf(d.Key) + " has " + setting
-		}
-	}
-
-	if g.isPartlySized() {
-		return "only some of the workload's volumes have size="
-	}
-
-	return ""
 }
 
 func (g volumeGroup) isPartlySized() bool {
@@ -198,49 +206,63 @@ func (g volumeGroup) isPartlySized() bool {
 	return sorted[0] == 0 && sorted[len(sorted)-1] > 0
 }
 
-func (g volumeGroup) makeSynchronous() error {
+// adopt checks that the members' settings fit a kind. It records a synchronous kind in their specs, where no kind means snapshots.
+func (g volumeGroup) adopt(kind workload.Replication) error {
 	for _, d := range g.members {
-		if g.isPartlySized() {
+		adjective := "snapshot"
+		if kind == workload.ReplicationSync {
+			adjective = "synchronous"
+			d.Spec.Replication = kind
+		}
+		if d.Spec.IsSync() && g.isPartlySized() {
 			return fmt.Errorf("%s: the volumes of %s share one device\n  Give size= to all of them or to none.", d.Place, d.Name())
 		}
 
-		d.Spec.Replication = workload.ReplicationSync
-		if err := d.Spec.Validate(); err != nil {
-			return fmt.Errorf("%s: %s has the synchronous volume %s: %w", d.Place, d.Name(), g.name, err)
+		explicit := *d.Spec
+		explicit.Replication = kind
+		if err := explicit.Validate(); err != nil {
+			return fmt.Errorf("%s: %s has the %s volume %s: %w", d.Place, d.Name(), adjective, g.name, err)
 		}
 	}
 
 	return nil
 }
 
+func nameOfCell(cell *api.CellInfo) string { return cmp.Or(cell.Hostname, cell.ID) }
+
 // namesOfDownCells returns the names of those cells that are down.
 func namesOfDownCells(cells []*api.CellInfo) (names []string) {
 	for _, cell := range cells {
 		if cell.State != api.MemberAlive {
-			names = append(names, cmp.Or(cell.Hostname, cell.ID))
+			names = append(names, nameOfCell(cell))
 		}
 	}
 	return names
 }
 
-// replicaCells returns the cells that allow synchronous volumes. Those that are down or drained count, because a volume
-// keeps its kind long after a host's maintenance.
-func replicaCells(status *api.Status) (cells []*api.CellInfo) {
-	for i := range status.Cells {
-		cell := &status.Cells[i]
-		isRetiring := cell.Revoked || cell.State == api.MemberLeaving
-		if !isRetiring && slices.Contains(status.SyncCells, cell.ID) {
-			cells = append(cells, cell)
+// memberCells returns the cells that stay in the cluster. Those that are down or drained count, because a volume keeps its kind
+// long after a host's maintenance.
+func memberCells(status *api.Status) (cells []*api.CellInfo) {
+	for i, cell := range status.Cells {
+		if !cell.Revoked && cell.State != api.MemberLeaving && cell.State != api.MemberGone {
+			cells = append(cells, &status.Cells[i])
 		}
 	}
 	return cells
 }
 
+// replicaCells returns those of memberCells that accept synchronous volumes.
+func replicaCells(status *api.Status) []*api.CellInfo {
+	return slices.DeleteFunc(memberCells(status), func(cell *api.CellInfo) bool { return !slices.Contains(status.SyncCells, cell.ID) })
+}
+
 // ownerCells returns those of replicaCells that could run the group.
 func (g volumeGroup) ownerCells(status *api.Status) []*api.CellInfo {
-	return slices.DeleteFunc(replicaCells(status), func(cell *api.CellInfo) bool {
-		return slices.ContainsFunc(g.members, func(d *Step) bool { return !CouldRun(cell, d.Spec) })
-	})
+	return slices.DeleteFunc(replicaCells(status), func(cell *api.CellInfo) bool { return !g.couldRunOn(cell) })
+}
+
+func (g volumeGroup) couldRunOn(cell *api.CellInfo) bool {
+	return !slices.ContainsFunc(g.members, func(d *Step) bool { return !CouldRun(cell, d.Spec) })
 }
 
 // CouldRun applies the conditions of placement that are properties of the host, and ignores its present state.
@@ -264,21 +286,4 @@ func CouldRun(cell *api.CellInfo, spec *workload.Spec) bool {
 	hasRuntime := len(cell.Runtimes) == 0 || slices.Contains(cell.Runtimes, spec.Runtime.String())
 	isForbidden := slices.Contains(cell.Forbidden, spec.Runtime.String())
 	return hasRuntime && !isForbidden && (spec.Architecture == "" || spec.Architecture == cell.Arch)
-}
-
-// syncShortage explains why fewer than three cells accept synchronous volumes, and gives the remedy.
-func syncShortage(status *api.Status) string {
-	hosts := 0
-	for _, cell := range status.Cells {
-		if !cell.Revoked && cell.State != api.MemberLeaving && cell.State != api.MemberGone {
-			hosts++
-		}
-	}
-
-	if hosts < 3 {
-		return fmt.Sprintf("synchronous volumes need three hosts, and the cluster has %d\n"+
-			"  Add hosts with `colloid cells add HOST`. The third host may be small and far away.", hosts)
-	}
-	return "fewer than three hosts accept synchronous volumes\n" +
-		"  Run `colloid cluster policy add mountd 'sync_volumes true' --replace`, and check each host with `colloid doctor`."
 }

@@ -33,32 +33,52 @@ func choose(t *testing.T, status *api.Status, stored, file string) (workload.Rep
 }
 
 func TestTheKindOfANewVolume(t *testing.T) {
-	const isSync = "is synchronous"
+	const isSync, isSnapshot, isRefused = "sync", "default", "refused"
+	hosts := func(n int) func(*api.Status) { return func(s *api.Status) { s.Cells = s.Cells[:n] } }
+	allowing := func(n int) func(*api.Status) { return func(s *api.Status) { s.SyncCells = s.SyncCells[:n] } }
+	starting := func(s *api.Status) { s.SyncCells, s.SyncRefusals = nil, map[string]string{"a": "blockd is starting"} }
+
 	for _, test := range []struct {
-		settings string
-		change   func(*api.Status)
-		want     string
+		settings   string
+		change     func(*api.Status)
+		kind, want string
 	}{
-		{"", func(*api.Status) {}, isSync},
-		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync + ", but cannot start until three of its hosts are up (waiting for c)"},
-		{"", func(s *api.Status) { s.SyncCells = s.SyncCells[:2] }, "fewer than three hosts"},
-		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync + "\n  Data saved"},
-		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, "the cluster has 2.\n  Add hosts with `colloid cells add"},
-		{"", func(s *api.Status) { s.Cells = s.Cells[:2] }, "the cluster has 2.\n  Add hosts with `colloid cells add"},
-		{"", func(s *api.Status) { s.Cells[2].Runtimes = []string{"wasm"} }, isSync + "\n  Data saved"},
-		{"", func(s *api.Status) { s.SyncRoundTrips = nil }, "not measured"},
-		{"constraint hostname!=b", func(*api.Status) {}, isSync + "\n  Data saved"},
-		{"constraint hostname=b", func(*api.Status) {}, isSync + ", but cannot fail over while only one"},
-		{"constraint hostname=d", func(*api.Status) {}, "can run the workload"},
-		{"failover_after 10s", func(*api.Status) {}, isSync},
-		{"replication_factor 1", func(*api.Status) {}, "has replication_factor 1"},
-		{"volume logs /logs size=1gb", func(*api.Status) {}, "only some"},
+		{"", hosts(1), isSync, "one copy"},
+		{"", hosts(2), isSync, "Data saved"},
+		{"", hosts(3), isSync, "Data saved"},
+		{"", allowing(2), isSync, "Data saved"},
+		{"", allowing(1), isRefused, "only a accepts"},
+		{"", allowing(0), isSnapshot, "no host allows"},
+		{"", starting, isRefused, "a: blockd is starting"},
+		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync, "Data saved"},
+		{"", func(s *api.Status) { s.Cells, s.Cells[1].State = s.Cells[:2], "dead" }, isSync, "waits until b returns or is removed"},
+		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync, "Data saved"},
+		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, isSync, "Data saved"},
+		{"", func(s *api.Status) { s.SyncRoundTrips = nil }, isSync, "Data saved"},
+		{"every=10s", hosts(3), isSync, "Data saved"},
+		{"freeze=5s", hosts(1), isRefused, "set `replication snapshot`"},
+		{"; max_loss 1h", hosts(3), isRefused, "set `replication snapshot`"},
+		{"; volume logs /logs size=1gb", hosts(3), isRefused, "size= to all"},
+		{"; constraint hostname=b", hosts(3), isSync, "cannot fail over while only one"},
+		{"; constraint hostname=c", allowing(2), isRefused, "can run"},
+		{"; constraint hostname=d", hosts(3), isSync, ""},
+		{"; replication sync", allowing(1), isSync, ""},
+		{"; replication_factor 1", allowing(1), isSync, "one copy"},
+		{"; replication_factor 2; failover_after 20s", hosts(3), isSync, "Data saved"},
+		{"; replication_factor 2; failover_after 20s", allowing(0), isRefused, "no effect"},
+		{"; replication_factor 6", hosts(3), isRefused, "`replication snapshot`"},
 	} {
-		status := threeNearCells()
-		test.change(status)
-		kind, note := choose(t, status, "", "stateful db { volume data /data; "+test.settings+" }")
-		if !strings.Contains(note, test.want) || (kind == workload.ReplicationSync) != strings.HasPrefix(test.want, isSync) {
-			t.Errorf("%q: got %v and %q, want %q", test.settings, kind, note, test.want)
+		view := viewOf(t)
+		view.Status = threeNearCells()
+		test.change(view.Status)
+		p := Make(view, goalOf(t, "stateful db { volume data /data "+test.settings+" }"))
+
+		kind := isRefused
+		if len(p.At(LevelRefuse)) == 0 {
+			kind = p.Steps[0].Spec.Replication.String()
+		}
+		if kind != test.kind || !strings.Contains(messagesOf(p), test.want) {
+			t.Errorf("%q: got %s and %q, want %s and %q", test.settings, kind, messagesOf(p), test.kind, test.want)
 		}
 	}
 }
@@ -83,18 +103,18 @@ func TestDistanceSetsThePriceOfAVolume(t *testing.T) {
 		pair, third int
 		settings    string
 		change      func(*api.Status)
-		isSync      bool
 		want        string
 	}{
-		{1, 1, "", nil, true, "about 1 ms"},
-		{25, 25, "", nil, true, "about 25 ms.\n  To avoid that wait, set `replication snapshot`"},
-		{35, 35, "", nil, true, "about 35 ms"},
-		{36, 36, "", nil, false, "36 ms.\n  To accept that delay, set `replication sync`"},
-		{1, 100, "", nil, true, "about 1 ms, or 100 ms while"},
-		{1, 100, "constraint hostname!=c", nil, true, "about 1 ms, or 100 ms while"},
-		{1, 100, "constraint hostname=c", nil, false, "100 ms"},
-		{1, 100, "", runNothing, false, "100 ms"},
-		{1, 30, "", addZones, true, "about 20 ms"},
+		{1, 1, "", nil, "about 1 ms"},
+		{25, 25, "", nil, "about 25 ms.\n  To avoid that wait, set `replication snapshot`"},
+		{35, 35, "", nil, "about 35 ms"},
+		{36, 36, "", nil, "about 36 ms"},
+		{80, 1, "", func(s *api.Status) { s.Cells = s.Cells[:2] }, "about 80 ms"},
+		{1, 100, "", nil, "about 1 ms, or 100 ms while"},
+		{1, 100, "constraint hostname!=c", nil, "about 1 ms, or 100 ms while"},
+		{1, 100, "constraint hostname=c", nil, "100 ms"},
+		{1, 100, "", runNothing, "100 ms"},
+		{1, 30, "", addZones, "about 20 ms"},
 	} {
 		status := threeNearCells()
 		setRoundTrips(status, test.pair, test.third)
@@ -103,7 +123,7 @@ func TestDistanceSetsThePriceOfAVolume(t *testing.T) {
 		}
 
 		kind, note := choose(t, status, "", "stateful db { volume data /data; "+test.settings+" }")
-		if !strings.Contains(note, test.want) || (kind == workload.ReplicationSync) != test.isSync {
+		if !strings.Contains(note, test.want) || kind != workload.ReplicationSync {
 			t.Errorf("%d and %d ms: got %v and %q, want %q", test.pair, test.third, kind, note, test.want)
 		}
 	}
@@ -161,7 +181,7 @@ func TestAGroupHasOneKind(t *testing.T) {
 func TestApplyPromisesOnlySyncedWrites(t *testing.T) {
 	for settings, want := range map[string]string{"": "last 5 seconds", "write_back=false; replication sync": "last 30 seconds"} {
 		d := goalOf(t, "stateful db { volume data /data "+settings+" }").Workloads[0]
-		_, note := volumeGroupsOf([]*Step{{Desired: d}})[0].chooseKind(threeNearCells())
+		_, note, _ := volumeGroupsOf([]*Step{{Desired: d}})[0].chooseKind(threeNearCells())
 		if !strings.Contains(note, want) {
 			t.Errorf("%q: got %q, want %s of unsynced writes", settings, note, want)
 		}

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"slices"
-	"strconv"
 	"time"
 
 	"colloid.net/internal/workload/syntax"
@@ -37,7 +36,7 @@ const (
 const (
 	// NearRoundTrip is the longest that counts as no distance.
 	NearRoundTrip = 5 * time.Millisecond
-	// SyncRoundTripMax is the longest at which a new volume is synchronous by default.
+	// SyncRoundTripMax is the longest at which a host is added without a question.
 	SyncRoundTripMax = 35 * time.Millisecond
 )
 
@@ -57,7 +56,7 @@ func (s *Spec) checkReplication(l *problems) {
 		return
 	}
 
-	l.need(s.ReplicationFactor <= SyncReplicasMax, "replication_factor", "%d copies, expected 1 to %d with replication sync",
+	l.need(s.ReplicationFactor <= SyncReplicasMax, "replication_factor", "%d copies, expected 1 to %d; more need `replication snapshot`",
 		s.ReplicationFactor, SyncReplicasMax)
 	l.need(s.Failover != FailoverAP, "failover", "a synchronous volume never has two writers; remove failover ap")
 	l.need(s.MaxLossSeconds == 0, "max_loss", "a synchronous volume never loses data saved with fsync; remove this setting")
@@ -72,31 +71,6 @@ func (s *Spec) checkReplication(l *problems) {
 			l.add("volume", i, "the size of volume %s is out of range, expected 64mb to 2048gb", v.Name)
 		}
 	}
-}
-
-// SnapshotSetting names a setting that a synchronous volume could not honor as it is meant, or returns "".
-func (s *Spec) SnapshotSetting() string {
-	switch {
-	case s.Failover == FailoverAP:
-		return "failover ap"
-	case s.MaxLossSeconds != 0:
-		return "max_loss"
-	case s.ReplicationFactor != 0 && (s.ReplicationFactor < 3 || s.ReplicationFactor > SyncReplicasMax):
-		return "replication_factor " + strconv.Itoa(int(s.ReplicationFactor))
-	}
-
-	for _, v := range s.Volumes {
-		switch {
-		case v.EverySeconds != 0:
-			return "every="
-		case v.FreezeMilliseconds != 0:
-			return "freeze="
-		case v.SizeMiB != 0 && (v.SizeMiB < SyncSizeMinMiB || v.SizeMiB > SyncSizeMaxMiB):
-			return "size=" + formatUnits(v.SizeMiB, memoryUnits)
-		}
-	}
-
-	return ""
 }
 
 // IsSync reports whether the workload's data is in synchronous volumes.

@@ -23,7 +23,7 @@ var (
 		"Decide whether to keep or discard those writes. The alarm says how.")
 
 	AlarmVolumeCouldBeSync = defineAlarm("volume-could-be-sync",
-		"A snapshot volume would lose its latest writes in a failover, but the cluster now has enough hosts for a synchronous volume.",
+		"A snapshot volume would lose its latest writes in a failover, but the hosts now allow synchronous volumes.",
 		"Export the data, and import it into a new volume. To keep the snapshot volume, set `replication` to `snapshot`.")
 
 	AlarmVolumeDistantOwner = defineAlarm("volume-distant-owner",
@@ -45,10 +45,6 @@ var (
 	AlarmVolumeHistoryGap = defineAlarm("volume-history-gap",
 		"Colloid could not take a snapshot of a synchronous volume. The current data is not affected.",
 		"Fix the cause that the alarm names.")
-
-	AlarmVolumeNoFailover = defineAlarm("volume-no-failover",
-		"A synchronous volume has fewer than three replicas, so it has no automatic failover.",
-		"Add a third host that allows synchronous volumes. To accept the risk instead, lower `replication_factor`.")
 
 	AlarmVolumeOwnerDown = defineAlarm("volume-owner-down",
 		"The owner of a snapshot volume is down, and another host will soon take over.",

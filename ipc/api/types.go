@@ -29,7 +29,9 @@ type Status struct {
 	Volumes   []VolumeStatus   `json:"volumes,omitempty"`
 	// SyncCells lists the cells, alive or not, that accept replicas of synchronous volumes.
 	SyncCells []string `json:"sync_cells,omitempty"`
-	// SyncRoundTrips has, for each of those cells, the milliseconds that it has measured to its nearest peers.
+	// SyncRefusals says, by cell, why a host that may allow synchronous volumes accepts no new replica at present.
+	SyncRefusals map[string]string `json:"sync_refusals,omitempty"`
+	// SyncRoundTrips has, for each of the SyncCells, the milliseconds that it has measured to its nearest peers.
 	SyncRoundTrips map[string]map[string]int `json:"sync_round_trips_ms,omitempty"`
 	// Witness is the witness in the answering host's policy, or nil.
 	Witness *Witness `json:"witness,omitempty"`

@@ -157,6 +157,8 @@ type VolumeReplica struct {
 	Denial string `json:"denial,omitempty"`
 	// InStepUntil is when one of two replicas last knew that both had every commit. It is zero while they do, or if it is unknown.
 	InStepUntil time.Time `json:"in_step_until,omitzero"`
+	// Stale is set if the replica is known to lack writes that the volume has acknowledged.
+	Stale bool `json:"stale,omitempty"`
 	// Diverged is set if the replica has stopped, because it and the other each may have writes of their own.
 	Diverged bool `json:"diverged,omitempty"`
 	// AllocatedBytes is the disk space that the replica of a synchronous volume takes, with its log.

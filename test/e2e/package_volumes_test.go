@@ -33,7 +33,7 @@ services:
     stop_grace_period: 1s
     expose: [8080]
     volumes: ["pages:/data"]
-    x-colloid: {vip: "10.77.77.101:8080", failover_after: 5s, max_loss: 10m}
+    x-colloid: {vip: "10.77.77.101:8080", replication: snapshot, failover_after: 5s, max_loss: 10m}
 volumes:
   pages:
     x-colloid: {every: 5s}`

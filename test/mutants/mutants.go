@@ -132,21 +132,21 @@ var mutants = []mutant{
 		suite: suite{"meshd/cell", "TestUpdateWaitsForAQueuedPullWhileOthersAdvance"},
 	},
 	{
-		name:  "distance-means-snapshots",
-		file:  "cli/plan/commit_price.go",
-		edits: []edit{{"p.usual <= workload.SyncRoundTripMax", "p.usual <= workload.NearRoundTrip"}},
-		suite: suite{"cli/plan", "TestDistanceSetsThePriceOfAVolume"},
+		name:  "kind-falls-back-while-a-host-starts",
+		file:  "cli/plan/replication.go",
+		edits: []edit{{`len(replicas) == 0 && reasons == ""`, `len(replicas) == 0 && remedy != ""`}},
+		suite: suite{"cli/plan", "TestTheKindOfANewVolume"},
 	},
 	{
 		name:  "distance-replicas-must-run-the-workload",
 		file:  "cli/plan/replication.go",
-		edits: []edit{{"replicas, owners := replicaCells(status),", "replicas, owners := g.ownerCells(status),"}},
+		edits: []edit{{"memberCells(status), replicaCells(status)", "memberCells(status), g.ownerCells(status)"}},
 		suite: suite{"cli/plan", "TestDistanceSetsThePriceOfAVolume"},
 	},
 	{
-		name:  "distance-two-hosts-are-told-to-edit-policy",
+		name:  "kind-accepts-one-copy-on-several-hosts",
 		file:  "cli/plan/replication.go",
-		edits: []edit{{"if hosts < 3 {", "if hosts < 0 {"}},
+		edits: []edit{{"len(members) > 1 &&", "len(members) < 0 &&"}},
 		suite: suite{"cli/plan", "TestTheKindOfANewVolume"},
 	},
 	{

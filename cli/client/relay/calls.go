@@ -154,10 +154,11 @@ func (c *confined) status() ([]byte, error) {
 	originals := c.originalsIn(all)
 	own := api.Status{
 		Cell: all.Cell, Cells: all.Cells, Network: all.Network, SyncCells: all.SyncCells, SyncRoundTrips: all.SyncRoundTrips,
-		Workloads: keep(all.Workloads, func(w api.WorkloadStatus) bool { return c.hasWorkload(w.Key) }),
-		Volumes:   keep(all.Volumes, func(v api.VolumeStatus) bool { return c.hasVolume(v.Name) || slices.Contains(originals, v.Name) }),
-		Conflicts: keep(all.Conflicts, func(conflict api.ConflictInfo) bool { return c.hasWorkload(conflict.Key) }),
-		VIPs:      keep(all.VIPs, func(v api.VIPInfo) bool { return c.hasVIP(v.Address) }),
+		SyncRefusals: all.SyncRefusals,
+		Workloads:    keep(all.Workloads, func(w api.WorkloadStatus) bool { return c.hasWorkload(w.Key) }),
+		Volumes:      keep(all.Volumes, func(v api.VolumeStatus) bool { return c.hasVolume(v.Name) || slices.Contains(originals, v.Name) }),
+		Conflicts:    keep(all.Conflicts, func(conflict api.ConflictInfo) bool { return c.hasWorkload(conflict.Key) }),
+		VIPs:         keep(all.VIPs, func(v api.VIPInfo) bool { return c.hasVIP(v.Address) }),
 	}
 	own.NeedsHuman = len(own.Conflicts) > 0
 

@@ -21,7 +21,7 @@ var shownFields = map[string]string{
 	"api.Alarm":        "Code Severity Text Hint Cell Workload Volume Route Item Affects ClusterWide Reporter",
 
 	"api.Status": "Cell Cells Network Workloads Volumes SyncCells SyncRoundTrips Conflicts Alarms NeedsHuman ClusterNetwork VIPs " +
-		"Ingress Images",
+		"Ingress Images SyncRefusals",
 	"api.CellSelf":   "ID State Version Cluster Join Address Isolated Driver Incarnation UptimeSeconds Authoritative Helpers",
 	"api.HelperInfo": "Name Connected SilentSeconds Version Degradations",
 	"api.CellInfo": "ID Hostname Labels Address State Unreached Self InPlacement HeldSeconds Revoked Drained Reach Path Relay " +
@@ -43,7 +43,7 @@ var shownFields = map[string]string{
 		"State Owner Serving MovingTo Epoch Failover Bytes Factor Replicas Committed AtRisk FailoverAfterSeconds MaxLossSeconds " +
 		"Candidates SnapshotSeconds BackupSeconds LastBackup Losses RoomBytes HistoryBytes",
 	"api.VolumeReplica": "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem " +
-		"Damaged Mixed CastingVote Denial InStepUntil Diverged AllocatedBytes RetiredBytes",
+		"Damaged Mixed CastingVote Denial InStepUntil Stale Diverged AllocatedBytes RetiredBytes",
 	"api.VolumeSnapshot": "Epoch Number Time",
 	"api.VolumeLoss":     "ID Period Unfenced Acknowledged",
 	"api.Period":         "From To",

@@ -57,6 +57,7 @@ func markedDocuments() map[api.Code]any {
 
 	// These describe the hosts, which all projects share. Only the fields that are set here can name a project.
 	status.Cell, status.SyncCells, status.SyncRoundTrips = api.CellSelf{StateDirectory: mark}, nil, nil
+	status.SyncRefusals = nil
 	status.Network = api.Status{}.Network
 	status.Cells = []api.CellInfo{{}}
 	status.Ingress.Edges = []api.Edge{{Problem: mark}}

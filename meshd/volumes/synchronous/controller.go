@@ -36,6 +36,9 @@ const HelperName = "blockd"
 // hostName takes the place of the group in the key that describes a cell's blockd. It is not a valid name of a group.
 const hostName = "host"
 
+// mountdTimeout is how long mountd may take to connect to a blockd that has just started.
+const mountdTimeout = 3 * time.Second
+
 // Network is the cluster network, which carries the replicas' traffic where a firewall or NAT blocks the host's port.
 type Network interface {
 	// Probe asks a cell for an answer now; see controller.Paths.
@@ -73,6 +76,7 @@ type Driver struct {
 	measurements uint64 // counts the changes of hosts that affect distances
 
 	blockd *blockpb.Host // nil until blockd has reported all its replicas
+	listed clock.Instant // when it first did
 	lost   clock.Instant // when blockd disconnected
 
 	volumedSince clock.Instant // identifies the connection to volumed that has received the commands about histories
@@ -117,7 +121,7 @@ func (c *Driver) Reset() {
 
 // ClusterChanged implements controller.Controller.
 func (c *Driver) ClusterChanged() {
-	if len(c.groups) > 0 || c.blockd != nil {
+	if len(c.groups) > 0 || c.blockd != nil || c.host.Helper(HelperName).Expected {
 		c.wake(0)
 	}
 }
@@ -211,22 +215,35 @@ func (c *Driver) Tick() {
 	}
 
 	c.next = clock.Never
-	if b := c.blockd; b != nil {
-		var value []byte
-		if b.Port != 0 { // otherwise blockd does not listen, and the key is deleted
-			value = encode(&blockpb.Host{
-				Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, DeficitMib: b.DeficitMib,
-				RoundTrips: c.measure(), Stopping: b.Stopping, CpuPressure: b.CpuPressure, Witness: publicPart(b.Witness),
-			})
-		}
-		c.publish(hostName, value)
-	}
-
+	c.publishHost()
 	for _, g := range c.sortedGroups() {
 		g.step()
 	}
 
 	c.commandHistories()
+}
+
+// publishHost updates the key that describes this cell's blockd. A cell without the key does not allow synchronous volumes, and
+// `colloid apply` may then choose a lossy kind. So the key stays until blockd has had the time to hear from mountd.
+func (c *Driver) publishHost() {
+	b := c.blockd
+	isStarting := b == nil && c.host.Helper(HelperName).Expected
+	if b != nil && b.Port == 0 && c.since(c.listed) < mountdTimeout {
+		isStarting = true
+		c.wake(mountdTimeout - c.since(c.listed))
+	}
+
+	switch {
+	case b.GetPort() != 0:
+		c.publish(hostName, encode(&blockpb.Host{
+			Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, DeficitMib: b.DeficitMib,
+			RoundTrips: c.measure(), Stopping: b.Stopping, CpuPressure: b.CpuPressure, Witness: publicPart(b.Witness),
+		}))
+	case isStarting && c.hosts[c.self] == nil:
+		c.publish(hostName, encode(&blockpb.Host{Refusal: "blockd has not reported yet"}))
+	case !isStarting && (b != nil || c.hosts[c.self].GetPort() == 0):
+		c.publish(hostName, nil)
+	}
 }
 
 // Sweep implements controller.Controller.
@@ -254,6 +271,10 @@ func (c *Driver) HelperDisconnected() {
 
 // HelperListed reports that blockd has sent all its replicas, or that its own state has changed since.
 func (c *Driver) HelperListed(host *blockpb.Host) {
+	if c.blockd == nil {
+		c.listed = c.host.Now()
+	}
+
 	c.blockd = host
 	c.config.Network.SetBlockPort(uint16(host.Port))
 	for _, g := range c.groups {

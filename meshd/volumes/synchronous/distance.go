@@ -232,10 +232,12 @@ func (c *Driver) describeDistances(s *api.Status) {
 	}
 }
 
-// thirdReplicaHint tells an operator how to get three cells that accept replicas.
-func (c *Driver) thirdReplicaHint() string {
-	if len(slices.DeleteFunc(c.allCells(), c.departed)) < 3 {
-		return "Add hosts with `colloid cells add HOST` until there are three. One of the three may be small and far away."
+// describeRefusals adds the reasons of the cells that have a key, but accept no replica.
+func (c *Driver) describeRefusals(s *api.Status) {
+	s.SyncRefusals = map[string]string{}
+	for cell, host := range c.hosts {
+		if host.Refusal != "" && !c.departed(cell) {
+			s.SyncRefusals[cell.String()] = host.Refusal
+		}
 	}
-	return "To allow synchronous volumes on three hosts, " + allowHint + "."
 }

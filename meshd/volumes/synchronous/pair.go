@@ -31,6 +31,14 @@ func inStepTime(report *blockpb.Report) time.Time {
 	return time.Unix(report.InStepUntil, 0).UTC()
 }
 
+// isStale reports whether a cell's replica is known to lack acknowledged writes, or to have been left behind by an owner that went
+// on alone.
+func (t triage) isStale(cell wire.CellID) bool {
+	owner, report := t.owner()
+	wasLeftBehind := cell != owner && report.GetStatus().GetCastingVote().GetHeld()
+	return works(t.reports[cell]) && (wasLeftBehind || t.isBehind(t.reports[cell].Status))
+}
+
 // hasDiverged reports whether a replica has stopped because its history differs from that of the other.
 func (t triage) hasDiverged() bool {
 	return slices.ContainsFunc(t.replicas(), func(cell wire.CellID) bool { return t.reports[cell].Status.Diverged })

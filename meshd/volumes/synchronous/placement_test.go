@@ -2,7 +2,6 @@ package synchronous
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -180,10 +179,18 @@ func TestOnlyARealChangeOfARoundTripIsPublished(t *testing.T) {
 	}
 }
 
-func TestTwoHostsAreToldToAddAThird(t *testing.T) {
-	for cells, want := range map[wire.CellID]string{2: "colloid cells add", 3: "sync_volumes"} {
-		if hint := newCell(t, cells).c.thirdReplicaHint(); !strings.Contains(hint, want) {
-			t.Errorf("with %d cells, the hint is %q", cells, hint)
+func TestAHostThatWaitsForMountdDoesNotCountAsForbidding(t *testing.T) {
+	c := newCell(t, 1)
+	c.c.HelperDisconnected()
+	c.Publish(keyOf(hostName, "sync", 1), nil)
+	c.c.HelperListed(&blockpb.Host{Refusal: "mountd is not running"})
+
+	for _, want := range []int{1, 0} {
+		c.wait(mountdTimeout * 2 / 3)
+		var status api.Status
+		c.c.Status(&status)
+		if len(status.SyncRefusals) != want || len(status.SyncCells) > 0 {
+			t.Errorf("got the refusals %v and the cells %v, want %d refusals", status.SyncRefusals, status.SyncCells, want)
 		}
 	}
 }

@@ -185,8 +185,7 @@ func (c *Driver) suggestSynchronous(s *api.Status) {
 	isChosen := map[string]bool{} // a workload's settings ask for snapshots
 	for key, spec := range c.volumes.Specs() {
 		name := spec.VolumeGroup(key, 0)
-		isExplicit := spec.Replication != workload.ReplicationDefault || spec.SnapshotSetting() != ""
-		isChosen[name] = isChosen[name] || isExplicit
+		isChosen[name] = isChosen[name] || spec.Replication != workload.ReplicationDefault
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(isChosen)) {
@@ -195,24 +194,16 @@ func (c *Driver) suggestSynchronous(s *api.Status) {
 		}
 
 		alarm := api.AlarmVolumeCouldBeSync.New(api.Info,
-			"a failover would lose the latest writes, but the cluster now has enough hosts for synchronous replication",
-			"To protect those writes, export the data and import it into a new volume, as the guide to synchronous volumes shows. "+
+			"a failover would lose the latest writes, but the hosts now allow synchronous replication",
+			"To protect those writes, export the data and import it into a new volume, as the reference of snapshot volumes shows. "+
 				"To keep using snapshots, set `replication: snapshot` under the service's x-colloid.")
 		s.Raise(volumes.Alarm(alarm, name, nil))
 	}
 }
 
-// couldBeSync reports whether three cells could keep a group synchronous, at a price that is acceptable by default.
+// couldBeSync reports whether a synchronous volume of a group would have an owner and a second replica.
 func (c *Driver) couldBeSync(name string) bool {
-	if c.countAllowing() < 3 {
-		return false
-	}
-
-	demand := c.volumes.Declared(name)
-	factor := max(demand.Factor, workload.ReplicationFactorDefault)
-	return slices.ContainsFunc(c.volumes.Candidates(demand), func(cell wire.CellID) bool {
-		return c.allows(cell) && c.commitTimeAmongAll(cell, factor) <= workload.SyncRoundTripMax
-	})
+	return c.countAllowing() > 1 && slices.ContainsFunc(c.volumes.Candidates(c.volumes.Declared(name)), c.allows)
 }
 
 // Amounts of disk space, in MiB.

@@ -41,25 +41,15 @@ func TestTheOwnersFileSystemRaisesAlarms(t *testing.T) {
 }
 
 func TestAGrownClusterSuggestsSynchronousVolumes(t *testing.T) {
-	for settings, want := range map[string]bool{"": true, "; replication snapshot": false, " every=5s": false} {
-		c := newCell(t, 3)
+	for settings, want := range map[string]bool{"": true, "; replication snapshot": false, " every=5s": true} {
+		c := newCell(t, 2)
 		c.snapshots.HasVolumes = true
 		c.spec = specOf(t, "volume data /data"+settings)
-		isSuggested := func() bool {
-			var status api.Status
-			c.wait(2 * time.Second)
-			c.c.Status(&status)
-			return status.HasAlarm(api.AlarmVolumeCouldBeSync)
-		}
+		c.wait(2 * time.Second)
 
-		c.members[2].RoundTrip = 40 * time.Millisecond
-		c.members[3].RoundTrip = 100 * time.Millisecond
-		if isSuggested() {
-			t.Errorf("%q: suggested for distant cells", settings)
-		}
-
-		c.members[2].RoundTrip = 30 * time.Millisecond
-		if isSuggested() != want {
+		var status api.Status
+		c.c.Status(&status)
+		if status.HasAlarm(api.AlarmVolumeCouldBeSync) != want {
 			t.Errorf("%q: suggested is %t", settings, !want)
 		}
 	}

@@ -36,6 +36,7 @@ func (c *Driver) Status(s *api.Status) {
 	}
 
 	c.describeDistances(s)
+	c.describeRefusals(s)
 	c.describeLinks(s)
 	c.describeSpace(s)
 	c.describeWitness(s)
@@ -207,6 +208,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	}
 
 	replica.Damaged = s.Damaged
+	replica.Stale = r.triage.isStale(cell)
 	replica.Diverged = s.Diverged || r.triage.isForked()
 	replica.CastingVote = s.CastingVote != nil && !s.CastingVote.Denied
 	replica.Denial = denialNames[s.CastingVote.GetDenial()]
@@ -293,15 +295,9 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	case healthy < max(v.Factor, voters):
 		r.raise(r.degradedAlarm(healthy, max(v.Factor, voters)))
 		return "degraded"
-	case voters < 3 && r.demand.Factor >= 3:
-		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
-		r.raise(api.AlarmVolumeNoFailover.Warning(
-			"there is no automatic failover with fewer than three replicas",
-			r.thirdReplicaHint()+" To accept the risk instead, lower replication_factor."))
-	default:
-		r.reportDistantOwner()
 	}
 
+	r.reportDistantOwner()
 	return "ok"
 }
 
