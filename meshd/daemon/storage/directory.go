@@ -145,21 +145,26 @@ func Open(path string, options Options) (*Directory, Loaded, error) {
 		return nil, Loaded{}, err
 	}
 
-	lock, err := lockDirectory(path)
+	disk, err := openSystemDisk(path)
 	if err != nil {
 		return nil, Loaded{}, err
+	}
+
+	lock, err := lockDirectory(disk)
+	if err != nil {
+		return nil, Loaded{}, errors.Join(err, disk.close())
 	}
 	if options.BootID == "" {
 		options.BootID = readBootID()
 	}
 
-	d, loaded, err := prepare(systemDisk{path}, path, machineID, options)
+	d, loaded, err := prepare(disk, path, machineID, options)
 	if err != nil {
 		lock.Close()
-		return nil, Loaded{}, err
+		return nil, Loaded{}, errors.Join(err, disk.close())
 	}
 
-	d.lock, d.fileWatcher = lock, newFileWatcher(path)
+	d.lock, d.fileWatcher = lock, newFileWatcher(disk)
 	go d.write()
 	return d, loaded, nil
 }
@@ -229,7 +234,7 @@ func (d *Directory) Close() error {
 
 	err := d.writer.close()
 	if d.lock != nil {
-		err = errors.Join(err, d.lock.Close())
+		err = errors.Join(err, d.lock.Close(), d.fileWatcher.disk.close())
 	}
 
 	return err

@@ -40,30 +40,73 @@ type diskFile interface {
 	Close() error
 }
 
-// systemDisk implements disk with a real directory.
-type systemDisk struct{ path string }
+// systemDisk implements disk with a real directory. It keeps the directory open, so that no write reaches another directory that
+// takes over the path.
+type systemDisk struct{ directory *os.File }
 
 type systemFile struct{ *os.File }
 
-func (d systemDisk) Create(name string) (diskFile, error) {
-	f, err := os.OpenFile(filepath.Join(d.path, name), os.O_WRONLY|os.O_CREATE|os.O_TRUNC|os.O_APPEND|unix.O_NOFOLLOW, 0o600)
+func openSystemDisk(path string) (*systemDisk, error) {
+	directory, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, fmt.Errorf("storage: %w", err)
+	}
+	return &systemDisk{directory}, nil
+}
+
+func (d *systemDisk) close() error { return d.directory.Close() }
+
+func (d *systemDisk) pathOf(name string) string { return filepath.Join(d.directory.Name(), name) }
+
+// call runs a system call on a file, given the descriptor of the directory. Its errors look like those of package os.
+func (d *systemDisk) call(operation, name string, run func(directory int) error) error {
+	for {
+		err := run(int(d.directory.Fd()))
+		if err == nil {
+			return nil
+		}
+		if err != unix.EINTR {
+			return &fs.PathError{Op: operation, Path: d.pathOf(name), Err: err}
+		}
+	}
+}
+
+// open neither follows a symbolic link nor waits for a FIFO.
+func (d *systemDisk) open(name string, flags int) (*os.File, error) {
+	var fd int
+	err := d.call("open", name, func(directory int) (err error) {
+		fd, err = unix.Openat(directory, name, flags|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0o600)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), d.pathOf(name)), nil
+}
+
+func (d *systemDisk) lstat(name string) (stat unix.Stat_t, err error) {
+	err = d.call("lstat", name, func(directory int) error { return unix.Fstatat(directory, name, &stat, unix.AT_SYMLINK_NOFOLLOW) })
+	return stat, err
+}
+
+func (d *systemDisk) Create(name string) (diskFile, error) {
+	f, err := d.open(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC|os.O_APPEND)
 	if err != nil {
 		return nil, err
 	}
 	return systemFile{f}, nil
 }
 
-func (d systemDisk) Append(name string) (diskFile, error) {
-	f, err := os.OpenFile(filepath.Join(d.path, name), os.O_WRONLY|os.O_APPEND, 0o600)
+func (d *systemDisk) Append(name string) (diskFile, error) {
+	f, err := d.open(name, os.O_WRONLY|os.O_APPEND)
 	if err != nil {
 		return nil, err
 	}
 	return systemFile{f}, nil
 }
 
-func (d systemDisk) Read(name string, limit int64) ([]byte, error) {
-	// Do not block on a FIFO or follow a symlink.
-	f, err := os.OpenFile(filepath.Join(d.path, name), os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0)
+func (d *systemDisk) Read(name string, limit int64) ([]byte, error) {
+	f, err := d.open(name, os.O_RDONLY)
 	if err != nil {
 		return nil, err
 	}
@@ -81,27 +124,26 @@ func (d systemDisk) Read(name string, limit int64) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, limit))
 }
 
-func (d systemDisk) Size(name string) (int64, error) {
-	info, err := os.Lstat(filepath.Join(d.path, name))
-	if err != nil {
-		return 0, err
-	}
-	return info.Size(), nil
+func (d *systemDisk) Size(name string) (int64, error) {
+	stat, err := d.lstat(name)
+	return stat.Size, err
 }
 
-func (d systemDisk) Rename(from, to string) error {
-	return os.Rename(filepath.Join(d.path, from), filepath.Join(d.path, to))
+func (d *systemDisk) Rename(from, to string) error {
+	return d.call("rename to", to, func(directory int) error { return unix.Renameat(directory, from, directory, to) })
 }
 
-func (d systemDisk) Remove(name string) error { return os.Remove(filepath.Join(d.path, name)) }
-
-func (d systemDisk) Sync() error {
-	f, err := os.Open(d.path)
-	if err != nil {
+func (d *systemDisk) Remove(name string) error {
+	return d.call("remove", name, func(directory int) error {
+		err := unix.Unlinkat(directory, name, 0)
+		if err == unix.EISDIR {
+			return unix.Unlinkat(directory, name, unix.AT_REMOVEDIR)
+		}
 		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
+	})
 }
+
+func (d *systemDisk) Sync() error { return d.directory.Sync() }
 
 func (f systemFile) Sync() error {
 	for {

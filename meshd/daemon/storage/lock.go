@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -19,7 +20,11 @@ func makeDirectory(path string) error {
 
 	err := os.Mkdir(path, 0o700)
 	if err == nil {
-		return systemDisk{filepath.Dir(path)}.Sync()
+		parent, err := openSystemDisk(filepath.Dir(path))
+		if err != nil {
+			return err
+		}
+		return errors.Join(parent.Sync(), parent.close())
 	}
 
 	info, statErr := os.Stat(path)
@@ -62,8 +67,9 @@ func parseHolder(text []byte) string {
 }
 
 // lockDirectory takes the exclusive directory lock. It is released when the process exits, but the file remains.
-func lockDirectory(path string) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(path, nameLock), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
+func lockDirectory(disk *systemDisk) (*os.File, error) {
+	path := disk.directory.Name()
+	f, err := disk.open(nameLock, os.O_RDWR|os.O_CREATE)
 	if err != nil {
 		return nil, fmt.Errorf("storage: %w", err)
 	}

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -33,45 +32,38 @@ type stamp struct {
 	device, inode uint64
 	size          int64
 	mode          uint32
-	modified      syscall.Timespec
+	modified      unix.Timespec
 }
 
-func stampOf(path string) stamp {
-	info, err := os.Lstat(path)
+func (d *systemDisk) stampOf(name string) stamp {
+	stat, err := d.lstat(name)
 	if err != nil {
 		return stamp{}
 	}
-
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	if !ok {
-		return stamp{}
-	}
-
 	return stamp{uint64(stat.Dev), stat.Ino, stat.Size, stat.Mode, stat.Mtim}
 }
 
 // fileWatcher detects outside changes. It is owned by the writer goroutine.
 type fileWatcher struct {
-	path   string
-	home   stamp // the directory; only device and inode are compared
+	disk   *systemDisk
 	stamps map[string]stamp
 	failed string // last repair error reported
 }
 
-func newFileWatcher(path string) *fileWatcher {
-	g := &fileWatcher{path: path, home: stampOf(path), stamps: map[string]stamp{}}
+func newFileWatcher(disk *systemDisk) *fileWatcher {
+	g := &fileWatcher{disk: disk, stamps: map[string]stamp{}}
 	for _, name := range guarded {
 		g.note(name)
 	}
 	return g
 }
 
-func (g *fileWatcher) note(name string) { g.stamps[name] = stampOf(filepath.Join(g.path, name)) }
+func (g *fileWatcher) note(name string) { g.stamps[name] = g.disk.stampOf(name) }
 
 // changed returns the files that were modified or deleted. New files are ignored.
 func (g *fileWatcher) changed() (names []string) {
 	for _, name := range guarded {
-		if left := g.stamps[name]; left != (stamp{}) && left != stampOf(filepath.Join(g.path, name)) {
+		if left := g.stamps[name]; left != (stamp{}) && left != g.disk.stampOf(name) {
 			names = append(names, name)
 		}
 	}
@@ -95,8 +87,8 @@ func (d *Directory) inspect() error {
 	}
 
 	if err == nil {
-		if access := unix.Faccessat(unix.AT_FDCWD, g.path, unix.W_OK|unix.X_OK, unix.AT_EACCESS); access != nil {
-			err = fmt.Errorf("storage: %s is no longer writable: %w", g.path, access)
+		if access := unix.Faccessat(unix.AT_FDCWD, d.path, unix.W_OK|unix.X_OK, unix.AT_EACCESS); access != nil {
+			err = fmt.Errorf("storage: %s is no longer writable: %w", d.path, access)
 		}
 	}
 
@@ -107,11 +99,11 @@ func (d *Directory) inspect() error {
 	case err == nil && len(names) > 0:
 		g.failed = ""
 		d.options.OnFault(fmt.Sprintf("%s in the state directory %s: deleted or changed while meshd was running; now restored",
-			strings.Join(names, ", "), g.path),
+			strings.Join(names, ", "), d.path),
 			"Find the program that changed those files. Always stop Colloid before you change its files.", true)
 	case err == nil && g.failed != "":
 		g.failed = ""
-		d.options.OnFault("the state directory "+g.path+" was temporarily unwritable",
+		d.options.OnFault("the state directory "+d.path+" was temporarily unwritable",
 			"Check the host's disk. The directory is writable again, and this alarm clears after an hour.", true)
 	}
 
@@ -120,41 +112,47 @@ func (d *Directory) inspect() error {
 
 // inspectDirectory recreates a missing directory, or adopts an empty replacement.
 func (d *Directory) inspectDirectory() error {
-	g := d.fileWatcher
-	now := stampOf(g.path)
-	if now.device == g.home.device && now.inode == g.home.inode {
-		return nil
-	}
-	if d.holdsLock() { // the previous check raced with the swap and started filling this directory
-		g.home = now
-		return nil
-	}
-
-	if now == (stamp{}) {
-		if err := makeDirectory(g.path); err != nil {
-			return fmt.Errorf("storage: the state directory %s is gone and cannot be recreated (%w): restart colloid", g.path,
+	disk := d.fileWatcher.disk
+	var named unix.Stat_t
+	if unix.Stat(d.path, &named) != nil {
+		if err := makeDirectory(d.path); err != nil {
+			return fmt.Errorf("storage: the state directory %s is gone and cannot be recreated (%w): restart colloid", d.path,
 				plain(err))
 		}
+	} else if isOpenAs(&named, disk.directory) {
+		return nil
 	}
 
+	other, err := openSystemDisk(d.path)
+	if err != nil {
+		return err
+	}
+	defer func() { other.directory.Close() }()
+
 	for _, name := range guarded[:len(guarded)-1] {
-		if stampOf(filepath.Join(g.path, name)) != (stamp{}) {
+		if other.stampOf(name) != (stamp{}) {
 			return fmt.Errorf("storage: %s was replaced while meshd was running and holds another %s: restore the old directory, "+
-				"or restart colloid to use this one", g.path, name)
+				"or restart colloid to use this one", d.path, name)
 		}
 	}
 
-	if err := d.lockAgain(); err != nil {
+	if err := d.lockAgain(other); err != nil {
 		return err
 	}
 
-	g.home = stampOf(g.path)
+	disk.directory, other.directory = other.directory, disk.directory
 	return nil
 }
 
-// lockAgain locks the current lock file.
-func (d *Directory) lockAgain() error {
-	lock, err := lockDirectory(d.path)
+// isOpenAs reports whether stat describes an open file.
+func isOpenAs(stat *unix.Stat_t, file *os.File) bool {
+	var open unix.Stat_t
+	return unix.Fstat(int(file.Fd()), &open) == nil && open.Dev == stat.Dev && open.Ino == stat.Ino
+}
+
+// lockAgain locks the current lock file of a directory.
+func (d *Directory) lockAgain(disk *systemDisk) error {
+	lock, err := lockDirectory(disk)
 	if err != nil {
 		return err
 	}
@@ -163,38 +161,28 @@ func (d *Directory) lockAgain() error {
 	}
 
 	d.lock = lock
-	d.fileWatcher.note(nameLock)
+	d.fileWatcher.stamps[nameLock] = disk.stampOf(nameLock)
 	return nil
-}
-
-// holdsLock reports whether the lock path still refers to the file that we locked.
-func (d *Directory) holdsLock() bool {
-	if d.lock == nil {
-		return false
-	}
-	info, err := os.Lstat(filepath.Join(d.path, nameLock))
-	held, heldErr := d.lock.Stat()
-	return err == nil && heldErr == nil && os.SameFile(info, held)
 }
 
 // repairLock restores and relocks the lock file.
 func (d *Directory) repairLock() error {
-	path := filepath.Join(d.path, nameLock)
-	info, err := os.Lstat(path)
-	if err == nil && !info.Mode().IsRegular() {
-		if err := os.Remove(path); err != nil { // a link or a FIFO holds no lock
+	disk := d.fileWatcher.disk
+	stat, err := disk.lstat(nameLock)
+	if err == nil && stat.Mode&unix.S_IFMT != unix.S_IFREG {
+		if err := disk.Remove(nameLock); err != nil { // a link or a FIFO holds no lock
 			return fmt.Errorf("storage: %w", err)
 		}
-		return d.lockAgain()
+		return d.lockAgain(disk)
 	}
 
-	if d.holdsLock() {
+	if err == nil && isOpenAs(&stat, d.lock) {
 		err := errors.Join(d.lock.Chmod(0o600), writeHolder(d.lock))
 		d.fileWatcher.note(nameLock)
 		return err
 	}
 
-	return d.lockAgain()
+	return d.lockAgain(disk)
 }
 
 // repair rewrites the named files. The lock comes first because it marks the directory as ours.
@@ -236,7 +224,7 @@ func (d *Directory) repair(names []string) error {
 		}
 	}
 
-	if stampOf(filepath.Join(d.path, nameBallast)) == (stamp{}) {
+	if d.fileWatcher.disk.stampOf(nameBallast) == (stamp{}) {
 		w.ballast = 0 // recreated after this round
 	}
 

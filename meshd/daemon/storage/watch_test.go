@@ -201,7 +201,7 @@ func TestDeletedDirectoryIsRestored(t *testing.T) {
 
 			w.hears(t, true, "restored")
 			time.Sleep(100 * time.Millisecond) // the writer may have seen a partial deletion
-			if _, err := lockDirectory(w.path); err == nil {
+			if _, _, err := w.try(); err == nil {
 				t.Error("a second daemon could use the directory")
 			}
 
@@ -315,6 +315,34 @@ func TestUnrepairableDirectoryRejectsWrites(t *testing.T) {
 	}
 
 	w.check(t, "a write", "taken")
+}
+
+// The directory can be swapped at any time after the writer has checked it.
+func TestRepairNeverReachesAnotherCellsDirectory(t *testing.T) {
+	w := newWatchedEvery(t, time.Hour)
+	other := newFixture(t)
+	d, before := other.open(t)
+	d.Close()
+
+	w.during = func() {
+		if err := exchange(w.path, other.path); err != nil {
+			t.Error(err)
+		}
+		if err := w.directory.repair([]string{nameIdentity}); err != nil {
+			t.Error(err)
+		}
+		if err := exchange(w.path, other.path); err != nil {
+			t.Error(err)
+		}
+	}
+	w.directory.SavePeers(ticketDuring, peersNumbered(9))
+	w.results.wait(t, ticketDuring)
+
+	d, after := other.open(t)
+	defer d.Close()
+	if after.Self != before.Self {
+		t.Errorf("the other cell's ID has changed from %v to %v", before.Self, after.Self)
+	}
 }
 
 // Covers: F157.
