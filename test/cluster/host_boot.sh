@@ -65,6 +65,7 @@ mount --bind dev/.boot_id proc/sys/kernel/random/boot_id
 
 mount -t sysfs sysfs sys
 [ ! -d sys/fs/ext4 ] || mount --bind sys/fs/ext4 sys/fs/ext4 # mountd sets the room of volumes here
+mount --bind sys/devices/virtual/bdi sys/devices/virtual/bdi # and the limit on their unwritten data here
 mount -o remount,bind,ro sys
 mount -t cgroup2 cgroup2 sys/fs/cgroup
 

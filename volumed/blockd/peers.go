@@ -1,7 +1,6 @@
 package blockd
 
 import (
-	"bufio"
 	"bytes"
 	"crypto/tls"
 	"encoding/binary"
@@ -156,7 +155,7 @@ func (d *Daemon) acceptPeers(listener net.Listener) {
 				d.pulses.receive(conn, l.peer.Key)
 			default:
 				defer l.accept(socket)()
-				v.receive(bufio.NewReaderSize(conn, 16<<10), greeting)
+				v.receive(conn, greeting)
 			}
 		}()
 	})

@@ -11,19 +11,25 @@ type Policy struct {
 	Port   uint16
 	Groups int  // volume groups that the host holds at most
 	Delete bool // the cluster may delete replicas
+
+	Compression bool // the host compresses the writes of the volumes that it owns
 }
 
 const groupsMax = 1024
 
 // ParsePolicy parses a policy file. Empty text yields the defaults.
 func ParsePolicy(name string, text []byte) (Policy, error) {
-	policy := Policy{Port: PortDefault, Groups: 128, Delete: true}
+	policy := Policy{Port: PortDefault, Groups: 128, Delete: true, Compression: true}
 
 	var keywords keyword.Table
 	keyword.Number(&keywords, "port", &policy.Port, 1024, 65535)
 	keyword.Number(&keywords, "volumes", &policy.Groups, 0, groupsMax)
 	keywords.Bool("delete", &policy.Delete)
+	keywords.Bool("compression", &policy.Compression)
 
 	err := keywords.Parse(name, text)
 	return policy, err
 }
+
+// compresses implements replica.Config.Compresses.
+func (d *Daemon) compresses() bool { return d.policy.Load().Compression }

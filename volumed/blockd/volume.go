@@ -304,7 +304,7 @@ func (v *volume) open() error {
 
 	v.do(func() {
 		var r *replica.Replica
-		r, err = replica.Open(replica.Config{Files: stored, Now: now, Send: v.send, Background: v.inBackground})
+		r, err = replica.Open(replica.Config{Files: stored, Now: now, Compresses: v.daemon.compresses, Send: v.send, Background: v.inBackground})
 		if err != nil {
 			return
 		}

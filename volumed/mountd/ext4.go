@@ -103,6 +103,7 @@ func attachLoop() (*os.File, error) {
 		}
 		err = unix.IoctlLoopConfigure(int(loop.Fd()), &config)
 		if err == nil {
+			bdiOfLoop(loop.Name()).set(0) // an earlier user may have left a limit
 			return loop, nil
 		}
 
@@ -190,7 +191,7 @@ func stepMount(directory, _ string) error {
 	}
 
 	target := mountPoint(directory)
-	_ = unix.Unmount(target, unix.MNT_DETACH) // left by a holder that was killed
+	_ = unmount(directory) // left by a holder that was killed
 
 	flags := uintptr(unix.MS_NODEV | unix.MS_NOSUID)
 	if isView(directory) {
@@ -210,6 +211,9 @@ func stepMount(directory, _ string) error {
 	if !isView(directory) {
 		if err := os.RemoveAll(filepath.Join(target, holder.DraftDirectory)); err != nil {
 			ratelog.Warn("cannot delete the files of an interrupted import", "error", err)
+		}
+		if err := applyDirtyLimit(directory); err != nil {
+			ratelog.Warn("cannot limit the volume's unwritten data", "error", err)
 		}
 	}
 
@@ -272,5 +276,5 @@ func stepUnmount(directory, trimsAbove string) error {
 	if err == nil {
 		trimBeforeUnmount(directory, trimsAbove)
 	}
-	return errors.Join(err, os.NewSyscallError("umount", unix.Unmount(mountPoint(directory), unix.MNT_DETACH)))
+	return errors.Join(err, unmount(directory))
 }

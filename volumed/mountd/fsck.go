@@ -160,8 +160,8 @@ func stepDetach(directory, _ string) error {
 	defer node.Close()
 
 	_ = stepSync(directory, "") // fails if the journal has been aborted
-	if err := unix.Unmount(mountPoint(directory), unix.MNT_DETACH); err != nil {
-		return os.NewSyscallError("umount", err)
+	if err := unmount(directory); err != nil {
+		return err
 	}
 
 	// A container that has mounted the host's root can have a copy of the mount. Removing the mount point detaches all copies.

@@ -149,7 +149,7 @@ func hold(directory string, h holding) error {
 		<-k.results // it could still mount the dead device
 	}
 
-	_ = unix.Unmount(mountPoint(directory), unix.MNT_DETACH) // not mounted after a clean unmount
+	_ = unmount(directory) // not mounted after a clean unmount
 	if err == errUnmounted {
 		if !k.isView() && k.users.neverUsed() {
 			k.report.EndedUnused = true

@@ -69,5 +69,5 @@ func holdImage(directory, _ string) error {
 	if json.NewEncoder(os.Stdout).Encode(holder.Grant{}) == nil {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	}
-	return os.NewSyscallError("umount", unix.Unmount(mountPoint(directory), unix.MNT_DETACH))
+	return unmount(directory)
 }

@@ -43,12 +43,16 @@ const (
 )
 
 // Policy is the host's policy for mounting synchronous volumes.
-type Policy struct{ Allow bool }
+type Policy struct {
+	Allow      bool
+	DirtyLimit int64 // the bytes of each volume that may be unwritten, or 0 for no limit
+}
 
 // ParsePolicy parses a policy file. Empty text allows nothing.
 func ParsePolicy(name string, text []byte) (policy Policy, err error) {
 	var keywords keyword.Table
 	keywords.Bool("sync_volumes", &policy.Allow)
+	keywords.Size("dirty_limit", 0, dirtyLimitMax, func(bytes int64) { policy.DirtyLimit = bytes })
 
 	err = keywords.Parse(name, text)
 	return policy, err
@@ -77,6 +81,7 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 	defer listener.Close()
 
 	d.isAllowed.Store(d.file.Policy().Allow)
+	d.publishDirtyLimit()
 	go d.serveVolumed(listener)
 
 	connections := make(chan holder.Conn)
@@ -95,8 +100,7 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 			d.start(ctx, order.Group)
 		case <-ticks:
 			p.Repair()
-			d.file.Refresh()
-			d.isAllowed.Store(d.file.Policy().Allow)
+			d.refreshPolicy()
 		case <-release:
 			cancel() // no further holder starts
 			d.release()
@@ -109,6 +113,16 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 			// follow notices a broken connection.
 			_ = conn.Send(holder.Report{Problem: holder.Describe(d.refusal()), PolicyError: holder.Describe(d.file.Err())})
 		}
+	}
+}
+
+func (d *daemon) refreshPolicy() {
+	before := d.file.Policy()
+	d.file.Refresh()
+
+	d.isAllowed.Store(d.file.Policy().Allow)
+	if d.file.Policy().DirtyLimit != before.DirtyLimit {
+		d.publishDirtyLimit()
 	}
 }
 
@@ -277,7 +291,7 @@ func (d *daemon) sweep() (holders []int) {
 		case pid != 0:
 			holders = append(holders, pid)
 		default:
-			_ = unix.Unmount(mountPoint(directory), unix.MNT_DETACH) // usually not mounted
+			_ = unmount(directory) // usually not mounted
 		}
 	}
 

@@ -10,14 +10,18 @@ import (
 	"colloid.net/cli/host/requirements"
 )
 
-var allowsSyncVolumes = regexp.MustCompile(`(?m)^\s*sync_volumes\s+true\b`)
+var (
+	allowsSyncVolumes = regexp.MustCompile(`(?m)^\s*sync_volumes\s+true\b`)
+	limitsDirtyData   = regexp.MustCompile(`(?m)^\s*dirty_limit\s+0*[1-9]`)
+)
 
 // alwaysCopies names the file systems whose copy-on-write blockd cannot turn off, by their magic number.
 var alwaysCopies = map[uint32]string{0x2fc12fc1: "ZFS", 0xca451a4e: "bcachefs", 0x3434: "NILFS"}
 
 // syncVolumes checks what mountd needs, on a host whose policy allows synchronous volumes.
 func (h Host) syncVolumes(add report) string {
-	if !allowsSyncVolumes.MatchString(h.text(strings.TrimPrefix(h.MountPolicy, "/"))) {
+	policy := h.text(strings.TrimPrefix(h.MountPolicy, "/"))
+	if !allowsSyncVolumes.MatchString(policy) {
 		return "snapshots only; mountd.policy does not allow synchronous volumes"
 	}
 
@@ -41,7 +45,17 @@ func (h Host) syncVolumes(add report) string {
 			"when memory is short", "grant the capability, use cgroup v2, or remove the limit")
 	}
 
+	if limitsDirtyData.MatchString(policy) && !h.hasDirtyLimits() {
+		add(Warn, "mountd.policy sets dirty_limit, but this kernel has no such limit, so an upload can still stall a database",
+			"upgrade to Linux 6.2 or later")
+	}
+
 	return "FUSE, loop devices and e2fsprogs are present"
+}
+
+func (h Host) hasDirtyLimits() bool {
+	settings, _ := fs.Glob(h.Files, "sys/class/bdi/*/strict_limit") // the pattern is valid
+	return len(settings) > 0
 }
 
 // sharesLegacyMemoryLimit reports whether one limit of cgroup v1 covers blockd and the workloads. Only there does reclaim make

@@ -36,3 +36,21 @@ func TestASharedMemoryLimitNeedsAnIOFlusher(t *testing.T) {
 		}
 	}
 }
+
+func TestADirtyLimitNeedsARecentKernel(t *testing.T) {
+	for _, test := range []struct {
+		limit, setting string
+		warns          bool
+	}{{"16mb", "max_ratio", true}, {"16mb", "strict_limit", false}, {"0", "max_ratio", false}} {
+		files := fstest.MapFS{
+			"mountd.policy":                     {Data: []byte("sync_volumes true\ndirty_limit " + test.limit)},
+			"sys/class/bdi/8:0/" + test.setting: {},
+		}
+
+		warns := false
+		Host{Files: files, MountPolicy: "/mountd.policy"}.syncVolumes(func(level, _, _ string) { warns = warns || level == Warn })
+		if warns != test.warns {
+			t.Errorf("%+v: got a warning: %v", test, warns)
+		}
+	}
+}

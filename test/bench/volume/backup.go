@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -14,14 +13,22 @@ import (
 	"colloid.net/test/cluster"
 )
 
-var every = flag.Duration("every", 5*time.Minute, "interval of snapshots and backups in sync-backup-pgbench, whose runs take two")
+var (
+	every = flag.Duration("every", 5*time.Minute, "interval of snapshots and backups in sync-backup-pgbench, and the length of each run")
+	idle  = flag.Int("idle", 19, "idle databases in sync-backup-pgbench")
+	scale = flag.Int("scale", 68, "size of the database in sync-backup-pgbench, in units of 15 MiB")
+)
 
 // backUpTo gives the first cell a destination, and makes a full backup.
 func (b *bench) backUpTo(directory string, every time.Duration) {
 	check(os.Chmod(directory, 0o777))
+	b.scheduleBackups(directory, every)
+	b.colloid("backups now --full")
+}
+
+func (b *bench) scheduleBackups(directory string, every time.Duration) {
 	policy := fmt.Sprintf("destination %s\npassword bench\nevery %.0fs\n", directory, every.Seconds())
 	check(b.WriteHelperPolicy(0, "backup", policy))
-	b.colloid("backups now --full")
 }
 
 // sizeOf returns the MiB in a repository, once its unit is idle.
@@ -66,34 +73,11 @@ func (b *bench) syncBackup() {
 	}
 }
 
-// watchBackupAge samples the age of a volume's newest off-site state. stop returns the highest.
-func (b *bench) watchBackupAge(name string) (stop func() time.Duration) {
-	result := make(chan time.Duration)
-	go func() {
-		var oldest time.Duration
-		for {
-			select {
-			case result <- oldest:
-				return
-			case <-time.After(2 * time.Second):
-			}
-
-			for _, v := range must(b.Cells[0].Status(b.ctx)).Volumes {
-				if v.Name == name {
-					oldest = max(oldest, time.Since(v.LastBackup))
-				}
-			}
-		}
-	}()
-	return func() time.Duration { return <-result }
-}
-
-// syncBackupPgbench compares pgbench on 1 GiB, beside nineteen idle databases, with and without snapshots and backups.
+// syncBackupPgbench compares pgbench, beside some idle databases, with and without snapshots and backups. The runs alternate.
 func (b *bench) syncBackupPgbench() {
-	const idle = 19
 	deploy := func(every time.Duration) {
 		var file string
-		for i := range 1 + idle {
+		for i := range 1 + *idle {
 			file += fmt.Sprintf("stateful db%d { %s; replication sync; volume data /data every=%.0fs }\n", i,
 				postgresProcess(5432+i, initDatabase, ""), every.Seconds())
 		}
@@ -102,36 +86,45 @@ func (b *bench) syncBackupPgbench() {
 
 	check(cluster.WaitSyncCells(b.ctx, b.Cells))
 	deploy(time.Hour)
-	for i := idle; i >= 0; i-- {
+	for i := *idle; i >= 0; i-- {
 		b.awaitPostgres(5432+i, "select 1")
 	}
 
-	b.shell("%s -i -s 68 -q 2>/dev/null", client("pgbench", b.owner, 5432))
-	run := func() float64 {
-		return number(`tps = ([\d.]+)`, b.shell("%s -n -c 8 -P 1 -T %.0f 2>progress", client("pgbench", b.owner, 5432), 2*every.Seconds()))
-	}
-	without := run()
-	report("sync_backup_pgbench_slowest_without_ratio", b.slowestRate()/without)
+	pgbench := client("pgbench", b.owner, 5432)
+	b.shell("%s -i -s %d -q 2>/dev/null", pgbench, *scale)
 
 	destination := must(os.MkdirTemp("", "colloid-backups-"))
 	defer os.RemoveAll(destination)
-	b.backUpTo(destination, *every)
+	b.backUpTo(destination, time.Hour)
 
-	deploy(*every)
+	// A new repository is checked at once, its volumes within a minute, and its chains after the first incremental backup.
+	b.shell("%s -n -T 5", pgbench)
+	b.colloid("backups now")
+	b.colloid("backups verify")
+	time.Sleep(90 * time.Second)
+	b.sizeOf(destination)
 
-	var with float64
-	stored := must(os.ReadDir(filepath.Join(destination, "snapshots")))
-	before := number(`(\d+)`, b.shell("du -sb --exclude=locks %s", destination)) / (1 << 20)
-	stopWatching := b.watchBackupAge("db0-0")
-	duration := seconds(func() { with = run() })
-	oldest := stopWatching()
-	uploaded := b.sizeOf(destination) - before
+	run := func(interval time.Duration) (mean, slowest float64) {
+		b.scheduleBackups(destination, interval)
+		deploy(interval)
+		b.awaitPostgres(5432, "checkpoint")
+		output := b.shell("%s -n -c 8 -P 1 -T %.0f 2>progress", client("pgbench", b.owner, 5432), every.Seconds())
+		return number(`tps = ([\d.]+)`, output), b.slowestRate()
+	}
 
-	report("sync_backup_pgbench_ratio", with/without)
-	report("sync_backup_pgbench_slowest_ratio", b.slowestRate()/without)
-	report("sync_backup_pgbench_age_max_s", oldest.Seconds())
-	report("sync_backup_pgbench_uploaded_mib_per_hour", uploaded*3600/duration)
-	report("sync_backup_pgbench_restic_snapshots", float64(len(must(os.ReadDir(filepath.Join(destination, "snapshots"))))-len(stored)))
+	// A backup is due as soon as a run with backups begins, and uploads what the run before has written.
+	for range *rounds {
+		without, slowestWithout := run(time.Hour)
+		before := b.sizeOf(destination)
+		with, slowestWith := run(*every)
+
+		b.scheduleBackups(destination, time.Hour)
+		b.results.add("sync_backup_pgbench_uploaded_mib", b.sizeOf(destination)-before)
+		b.results.add("sync_backup_pgbench_tps", with)
+		b.results.add("sync_backup_pgbench_ratio", with/without)
+		b.results.add("sync_backup_pgbench_slowest_ratio", slowestWith/slowestWithout)
+		b.colloid("backups now")
+	}
 }
 
 // slowestRate returns the transactions a second in the slowest 30 s of pgbench's file "progress".

@@ -9,14 +9,28 @@ import (
 	"colloid.net/test/cluster"
 )
 
-const largeWriteMiB = 300
+const (
+	largeWriteMiB = 300
+	largeWrite    = "dd if=$INPUT/large of=large bs=1M conv=fsync status=none"
+)
 
 // localTasks are ordinary uses of a disk. Each runs in an empty directory, below the one that has its input.
 var localTasks = []struct{ name, script string }{
 	{"sqlite", `(echo 'pragma journal_mode=wal; pragma synchronous=full; create table t (n, pad);'
 		seq -f 'insert into t values (%g, randomblob(200));' 2000) | sqlite3 db >/dev/null`},
 	{"untar", "tar -xf $INPUT/tree.tar; sync -f ."},
-	{"write", "dd if=$INPUT/large of=large bs=1M conv=fsync status=none"},
+	{"write", largeWrite},
+}
+
+func (b *bench) writeTaskInput() {
+	writeRandom(filepath.Join(b.Directory, "large"), largeWriteMiB<<20, 0)
+	b.shell("for d in $(seq 50); do mkdir -p tree/$d; head -c 800K /dev/urandom | split -b 8K - tree/$d/; done; tar -cf tree.tar tree")
+}
+
+// runTask returns the seconds that a script takes below a directory.
+func (b *bench) runTask(script, directory string) float64 {
+	b.shell("rm -rf %s/task; mkdir %[1]s/task; sync -f %[1]s", directory)
+	return seconds(func() { b.shell("INPUT=$PWD; cd %s/task; %s", directory, script) })
 }
 
 // syncData returns the directory of a new synchronous volume with no settings.
@@ -40,22 +54,16 @@ func (b *bench) syncCPU() (total float64) {
 // syncBesideLocal compares a volume with a journalled ext4 on the same disk. A ratio of 1 means the same speed.
 func (b *bench) syncBesideLocal() {
 	volume := b.syncData()
-	writeRandom(filepath.Join(b.Directory, "large"), largeWriteMiB<<20, 0)
-	b.shell(`for d in $(seq 50); do mkdir -p tree/$d; head -c 800K /dev/urandom | split -b 8K - tree/$d/; done; tar -cf tree.tar tree
-		mkdir local; mkfs.ext4 -q -O has_journal -E lazy_itable_init=0,lazy_journal_init=0 local.disk 4G
+	b.writeTaskInput()
+	b.shell(`mkdir local; mkfs.ext4 -q -O has_journal -E lazy_itable_init=0,lazy_journal_init=0 local.disk 4G
 		mount -o loop local.disk local; losetup --direct-io=on $(findmnt -no source local)`)
 	defer b.shell("umount local")
 
 	for _, task := range localTasks {
-		run := func(directory string) float64 {
-			b.shell("rm -rf %s/task; mkdir %[1]s/task; sync -f %[1]s", directory)
-			return seconds(func() { b.shell("INPUT=$PWD; cd %s/task; %s", directory, task.script) })
-		}
-
 		for range *rounds {
-			onDisk := run("local")
+			onDisk := b.runTask(task.script, "local")
 			before := b.syncCPU()
-			onVolume := run(volume)
+			onVolume := b.runTask(task.script, volume)
 			b.results.add(fmt.Sprintf("sync_%s_s", task.name), onVolume)
 			b.results.add(fmt.Sprintf("sync_%s_vs_ext4_ratio", task.name), onDisk/onVolume)
 			if task.name == "write" {

@@ -1,4 +1,4 @@
-// Command volume measures replicated volumes on three cells of this machine, beside rsync and restic. It needs root.
+// Command volume measures replicated volumes on cells of this machine, beside rsync and restic. It needs root.
 package main
 
 import (
@@ -55,7 +55,7 @@ var parts = []part{
 	{name: "sync-read", run: (*bench).syncRead, slowDisks: true},
 	{name: "sync-snapshot", run: (*bench).syncSnapshot},
 	{name: "sync-backup", run: (*bench).syncBackup},
-	{name: "sync-backup-pgbench", run: (*bench).syncBackupPgbench},
+	{name: "sync-backup-pgbench", run: (*bench).syncBackupPgbench, configure: rentedHosts(3)},
 	{name: "sync-failover", run: func(b *bench) { b.syncFailover("sync_failover", "failover_after 2s", 0) }},
 	{name: "sync-failover-default", run: func(b *bench) { b.syncFailover("sync_failover_default", "", 0) }},
 	{name: "sync-failover-full", run: func(b *bench) { b.syncFailover("sync_failover_full", "failover_after 2s", *gigabytes) }},
@@ -63,6 +63,12 @@ var parts = []part{
 	{name: "sync-slow-owner", run: (*bench).syncSlowOwner},
 	{name: "sync-slow-link", run: (*bench).syncSlowLink},
 	{name: "sync-local", run: (*bench).syncBesideLocal},
+	{name: "sync-hosts-1", run: (*bench).syncOnRentedHosts, configure: rentedHosts(1)},
+	{name: "sync-hosts-2", run: (*bench).syncOnRentedHosts, configure: rentedHosts(2)},
+	{name: "sync-hosts-3", run: (*bench).syncOnRentedHosts, configure: rentedHosts(3)},
+	{name: "sync-link", run: (*bench).syncLink, configure: twoHostsWithFastDisks},
+	{name: "sync-upload", run: (*bench).syncUpload, configure: rentedHosts(3)},
+	{name: "sync-compression", run: (*bench).syncCompression, configure: rentedHosts(3)},
 	{name: "sync-space", run: (*bench).syncSpace},
 	{name: "sync-idle", run: (*bench).syncIdle},
 	{name: "real-size", compare: measureRealSize},

@@ -12,7 +12,7 @@ import (
 
 // An entry holds a batch: the writer and the sequence number, followed by operations. Each operation is a kind, an
 // offset and a length, followed by the data, if it has any. All numbers are 64 bits, little-endian. The writer is 0 in a
-// batch that comes from the leader itself.
+// batch that comes from the leader itself. The operations of a mount may be compressed; see appendPacked.
 const (
 	batchHeaderSize     = 16
 	operationHeaderSize = 24
@@ -40,10 +40,12 @@ type operation struct {
 var errMalformed = errors.New("malformed log entry")
 
 func newBatch(writer, sequence uint64, operations []byte) []byte {
-	batch := make([]byte, 0, batchHeaderSize+len(operations))
-	batch = binary.LittleEndian.AppendUint64(batch, writer)
-	batch = binary.LittleEndian.AppendUint64(batch, sequence)
-	return append(batch, operations...)
+	return append(appendBatchHeader(nil, writer, sequence), operations...)
+}
+
+func appendBatchHeader(p []byte, writer, sequence uint64) []byte {
+	p = binary.LittleEndian.AppendUint64(p, writer)
+	return binary.LittleEndian.AppendUint64(p, sequence)
 }
 
 // writerOf returns the mount that wrote a batch, or 0 if the batch comes from the leader itself.
@@ -62,8 +64,41 @@ func (o operation) within(size int64) bool {
 	return o.offset >= 0 && o.length >= 0 && o.offset <= size-o.length
 }
 
-// decodeOperations calls visit for each operation, and stops at the first error.
+// decodeOperations calls visit for each of the plain or packed operations, and stops at the first error.
 func decodeOperations(p []byte, visit func(operation) error) error {
+	if !isPacked(p) {
+		return decodePlain(p, visit)
+	}
+
+	plain, err := unpack(nil, p)
+	if err != nil {
+		return err
+	}
+	return decodePlain(plain, visit)
+}
+
+// decodeUnapplied is like decodeOperations for an entry after the applied index. Each read of the device visits those entries, so
+// they are unpacked only once.
+func decodeUnapplied(s *store.Store, e *pb.Entry, visit func(operation) error) error {
+	operations := operationsOf(e)
+	if !isPacked(operations) {
+		return decodePlain(operations, visit)
+	}
+
+	if plain := s.Unpacked(e.GetIndex()); plain != nil {
+		return decodePlain(plain, visit)
+	}
+
+	plain, err := unpack(nil, operations)
+	if err != nil {
+		return err
+	}
+
+	s.KeepUnpacked(e.GetIndex(), plain)
+	return decodePlain(plain, visit)
+}
+
+func decodePlain(p []byte, visit func(operation) error) error {
 	for len(p) > 0 {
 		if len(p) < operationHeaderSize {
 			return errMalformed
@@ -107,7 +142,7 @@ func applyBatch(s *store.Store, e *pb.Entry) error {
 		s.State.Sequence = sequenceOf(e.Data)
 	}
 
-	return decodeOperations(e.Data[batchHeaderSize:], func(o operation) error {
+	return decodeUnapplied(s, e, func(o operation) error {
 		switch {
 		case o.kind == opGrow:
 			s.State.Size = max(s.State.Size, o.length)
@@ -187,7 +222,7 @@ func visitUnapplied(s *store.Store, visit func(operation) error) error {
 		if err != nil {
 			return err
 		}
-		if err := decodeOperations(operationsOf(e), visit); err != nil {
+		if err := decodeUnapplied(s, e, visit); err != nil {
 			return err
 		}
 	}
@@ -200,7 +235,18 @@ func (r *Replica) hasRoom() bool {
 	if r.isBacklogged() {
 		return false
 	}
-	return r.store.BytesAfter(r.store.State.Index) < r.limits.window && r.store.Free() > 2*r.limits.margin
+	return r.unappliedBytes() < r.limits.window && r.store.Free() > 2*r.limits.margin
+}
+
+// unappliedBytes returns the log space that the entries after the applied index would take without compression. The unpacked bytes
+// are what takes memory, and what the disks must write before the next commit.
+func (r *Replica) unappliedBytes() int64 {
+	bytes := r.store.BytesAfter(r.store.State.Index)
+	for e := range r.store.UnappliedEntries() {
+		operations := operationsOf(e)
+		bytes += unpackedLength(operations) - int64(len(operations))
+	}
+	return bytes
 }
 
 func (r *Replica) proposeOwn(o operation) {

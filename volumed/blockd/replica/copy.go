@@ -338,7 +338,7 @@ func (r *Replica) writeReply(reply *CopyReply) error {
 
 	for _, operations := range reply.Entries {
 		c.request.Index++
-		c.unsaved += int64(len(operations))
+		c.unsaved += unpackedLength(operations)
 		err := decodeOperations(operations, func(o operation) error {
 			if !o.changesImage() {
 				return nil // the snapshot brings the rest of the state

@@ -50,7 +50,7 @@ type pacer struct {
 	term    uint64
 	lags    map[uint64]*lag // by member
 	period  time.Duration   // when the present one began
-	written int64           // bytes in this period
+	written int64           // bytes in this period, as they travel
 }
 
 func (p *pacer) noteSent(to uint64, bytes int) {

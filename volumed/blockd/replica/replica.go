@@ -47,6 +47,8 @@ type Config struct {
 	Files store.Files
 	// Now returns the time on a clock that keeps running while the host is suspended.
 	Now func() time.Duration
+	// Compresses reports whether the next batch of a mount should be compressed. If it is nil, none is.
+	Compresses func() bool
 	// Send queues a message, which may be lost, delayed or reordered. It returns false if it dropped the message.
 	Send func(*Message) bool
 	// Background calls run concurrently with the replica, and then calls done as it would call a method.
@@ -109,12 +111,13 @@ type Replica struct {
 // limits bound the memory that a replica uses. They follow from the size of its log.
 type limits struct {
 	batch  int   // bytes at which a batch of writes becomes an entry, and the size of the largest write
-	window int64 // log space that the leader fills with entries that are not yet applied
+	page   int   // the unit to which the record of a compressed batch is padded
+	window int64 // unpacked bytes that the leader has in entries that are not yet applied
 	margin int64 // log space that only votes, snapshots and other small records may use
 }
 
 func limitsFor(logSize int64) limits {
-	return limits{batch: int(logSize / 256), window: logSize / 16, margin: logSize / 8}
+	return limits{batch: int(logSize / 256), page: int(logSize / 16384), window: logSize / 16, margin: logSize / 8}
 }
 
 // Open loads a replica that store.Create has initialized.
@@ -549,6 +552,9 @@ func (r *Replica) follow(m *pb.Message) error {
 
 	var space int64
 	for _, e := range m.Entries {
+		if exceedsRatio(operationsOf(e)) {
+			return nil // no honest leader sends that
+		}
 		space += store.RecordSize(len(e.Data))
 	}
 

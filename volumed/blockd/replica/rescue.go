@@ -44,6 +44,10 @@ func inspect(files store.Files, guess Guess) (s *store.Store, remains Remains, e
 		return nil, remains, err
 	}
 
+	if err := dropUnreadableBatches(s, &remains.Loss); err != nil {
+		return nil, remains, err
+	}
+
 	remains.IsMixed = !isRecoverable(s)
 	if !remains.Loss.Checkpoint {
 		remains.Identity = s.Identity()
@@ -58,6 +62,26 @@ func inspect(files store.Files, guess Guess) (s *store.Store, remains Remains, e
 	err = guess.complete(s)
 	remains.State = s.State.Clone()
 	return s, remains, err
+}
+
+// dropUnreadableBatches treats the entries that cannot be unpacked like those whose records are damaged.
+func dropUnreadableBatches(s *store.Store, loss *store.Loss) error {
+	_, last := s.Bounds()
+	for index := s.State.Index + 1; index <= last; index++ {
+		e, err := s.Entry(index)
+		if err != nil {
+			return err
+		}
+		if !isPacked(operationsOf(e)) {
+			continue
+		}
+
+		if _, err := unpack(nil, operationsOf(e)); err != nil {
+			s.Drop(index, loss)
+		}
+	}
+
+	return nil
 }
 
 // complete makes the device as large as its files and its log show it to be. A missing entry may have enlarged it, or have added

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"bytes"
 	"container/heap"
 	"encoding/binary"
 	"errors"
@@ -236,7 +237,7 @@ func (c *cell) start() {
 	}
 
 	r, err := Open(Config{Files: c.disk.Files(), Now: func() time.Duration { return c.now }, Send: c.send, Background: background,
-		Witnesses: witnessLink{c}})
+		Witnesses: witnessLink{c}, Compresses: c.compresses})
 	if c.disk.blown {
 		c.stop(true)
 		return
@@ -302,8 +303,13 @@ func (c *cell) send(m *Message) bool {
 	}
 
 	for _, e := range m.Raft.GetEntries() {
-		if e.GetType() == pb.EntryConfChange {
+		switch {
+		case e.GetType() == pb.EntryConfChange:
 			c.counts["membership changes"]++
+		case isPacked(operationsOf(e)):
+			c.counts["packed batches"]++
+		case len(e.Data) > sectorSize && c.compresses():
+			c.counts["incompressible batches"]++
 		}
 	}
 
@@ -459,7 +465,7 @@ func (c *cell) request(m *mount) (err error) {
 	default:
 		c.stamp++
 		w.stamp = c.stamp
-		data := slices.Repeat(binary.LittleEndian.AppendUint64(nil, w.stamp), w.count*sectorSize/8)
+		data := slices.Repeat(sectorWith(w.stamp), w.count)
 		err = m.device.Write(data, int64(w.first*sectorSize))
 	}
 
@@ -519,9 +525,24 @@ func readSectors(d *Device, first, count int) (stamps []uint64, err error) {
 	return stampsOf(data)
 }
 
+// sectorWith returns the sector that begins with a stamp. Runs of compressible and of random sectors alternate.
+func sectorWith(stamp uint64) []byte {
+	sector := slices.Repeat(binary.LittleEndian.AppendUint64(nil, stamp), sectorSize/8)
+	if stamp/16%2 == 1 {
+		random := rand.NewPCG(stamp, 0)
+		for i := 8; i < sectorSize; i += 8 {
+			binary.LittleEndian.PutUint64(sector[i:], random.Uint64())
+		}
+	}
+	return sector
+}
+
+// compresses plays the host policy, which one of the cells has changed.
+func (c *cell) compresses() bool { return c.number != 2 }
+
 func stampsOf(data []byte) (stamps []uint64, err error) {
 	for s := range slices.Chunk(data, sectorSize) {
-		if !slices.Equal(s[8:], s[:sectorSize-8]) {
+		if !bytes.Equal(s, sectorWith(binary.LittleEndian.Uint64(s))) {
 			return nil, errors.New("a sector holds data that nobody wrote")
 		}
 		stamps = append(stamps, binary.LittleEndian.Uint64(s))
@@ -818,7 +839,7 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 	for _, name := range []string{"copied extents", "copied entries", "resumed copies", "full disks",
 		"deposed mounts", "transfers", "replaced disks", "power cuts",
 		"lost sectors", "partitions", "membership changes", "compared checksums", "reads of views",
-		"failed syncs", "failed reads", "slow disks", "discards in plans"} {
+		"failed syncs", "failed reads", "slow disks", "discards in plans", "packed batches", "incompressible batches"} {
 		if counts[name] == 0 && seeds >= 25 {
 			t.Errorf("the runs had no %s", name)
 		}

@@ -40,11 +40,12 @@ type header struct {
 	Index, EntryTerm   uint64
 }
 
-const headerSize = 72
+// RecordHeaderSize is the log space that precedes the data of each record.
+const RecordHeaderSize = 72
 
 // RecordSize returns the log space that an entry with the given bytes of data occupies.
 func RecordSize(length int) int64 {
-	return (headerSize + int64(length) + recordAlignment - 1) / recordAlignment * recordAlignment
+	return (RecordHeaderSize + int64(length) + recordAlignment - 1) / recordAlignment * recordAlignment
 }
 
 // place locates an entry in the log.
@@ -55,6 +56,7 @@ type place struct {
 	kind     uint32
 	term     uint64
 	cached   *pb.Entry // set from when it is appended until it is applied
+	unpacked []byte    // see KeepUnpacked
 }
 
 // ring is the log. Records between tail and head are needed for recovery. Older entries stay readable until they are
@@ -114,7 +116,7 @@ func (r *ring) transfer(operation func([]byte, int64) error, p []byte, position 
 var errNoRecord = errors.New("no valid record")
 
 func (r *ring) read(position int64) (h header, data []byte, err error) {
-	var raw [headerSize]byte
+	var raw [RecordHeaderSize]byte
 	if err := r.transfer(r.file.Read, raw[:], position); err != nil {
 		return h, nil, err
 	}
@@ -126,7 +128,7 @@ func (r *ring) read(position int64) (h header, data []byte, err error) {
 	}
 
 	data = make([]byte, h.Length)
-	if err := r.transfer(r.file.Read, data, position+headerSize); err != nil {
+	if err := r.transfer(r.file.Read, data, position+RecordHeaderSize); err != nil {
 		return h, nil, err
 	}
 	if crc32.Update(crc32.Update(r.seed, castagnoli, raw[4:]), castagnoli, data) != h.Checksum {
@@ -381,7 +383,18 @@ func (s *Store) Applied(e *pb.Entry) {
 	s.State.Index = e.GetIndex()
 	s.State.Term = e.GetTerm()
 	s.log.at(e.GetIndex()).cached = nil
+	s.log.at(e.GetIndex()).unpacked = nil
 }
+
+// KeepUnpacked keeps the decompressed data of an entry for as long as the entry itself is in memory.
+func (s *Store) KeepUnpacked(index uint64, data []byte) {
+	if p := s.log.at(index); p.cached != nil {
+		p.unpacked = data
+	}
+}
+
+// Unpacked returns what KeepUnpacked has kept for an entry within Bounds, or nil.
+func (s *Store) Unpacked(index uint64) []byte { return s.log.at(index).unpacked }
 
 // Free returns the bytes that can be appended before the next checkpoint.
 func (s *Store) Free() int64 { return s.log.size - (s.log.head - s.log.tail) }
@@ -411,6 +424,17 @@ func (s *Store) Entry(index uint64) (*pb.Entry, error) {
 		return p.cached, nil
 	}
 	return s.log.readEntry(p.position)
+}
+
+// UnappliedEntries yields the entries after State.Index. It requires an earlier LoadUnapplied.
+func (s *Store) UnappliedEntries() iter.Seq[*pb.Entry] {
+	return func(yield func(*pb.Entry) bool) {
+		for index := s.State.Index + 1; index <= s.log.lastIndex(); index++ {
+			if !yield(s.log.at(index).cached) {
+				return
+			}
+		}
+	}
 }
 
 // UnappliedChanges yields the entries after State.Index that change the members. It requires an earlier LoadUnapplied.

@@ -107,16 +107,25 @@ func (r *ring) skipTo(next *header, loss *Loss) bool {
 	}
 
 	for index := r.lastIndex() + 1; index < next.Index; index++ {
-		blank := &pb.Entry{Index: new(index), Term: new(next.EntryTerm)}
-		r.entries = append(r.entries, place{position: r.head, session: r.session, kind: kindData, term: next.EntryTerm, cached: blank})
-		if loss.Entries == 0 {
-			loss.FirstEntry = index
-		}
-		loss.Entries++
+		r.entries = append(r.entries, place{position: r.head, session: r.session, kind: kindData, term: next.EntryTerm})
+		r.drop(index, loss)
 	}
 
 	r.head = next.Position
 	return true
+}
+
+// Drop replaces an entry of a store from Rescue with an empty one, and adds the entry to loss.
+func (s *Store) Drop(index uint64, loss *Loss) { s.log.drop(index, loss) }
+
+func (r *ring) drop(index uint64, loss *Loss) {
+	p := r.at(index)
+	p.cached = &pb.Entry{Index: new(index), Term: new(p.term)}
+
+	if loss.Entries == 0 || index < loss.FirstEntry {
+		loss.FirstEntry = index
+	}
+	loss.Entries++
 }
 
 // AdoptExtents makes the extents count as written that have checksums, although the table says otherwise. Only a missing entry or

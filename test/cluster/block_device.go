@@ -1,0 +1,34 @@
+package cluster
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+// BlockDevice is the directory of a block device in sysfs.
+type BlockDevice string
+
+// BlockDeviceOf returns the device that stores a file.
+func BlockDeviceOf(path string) (BlockDevice, error) {
+	var stat unix.Stat_t
+	if err := unix.Stat(path, &stat); err != nil {
+		return "", fmt.Errorf("stat %s: %w", path, err)
+	}
+	return BlockDevice(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(stat.Dev), unix.Minor(stat.Dev))), nil
+}
+
+// Written returns the bytes of all writes that the device has completed.
+func (d BlockDevice) Written() (int64, error) {
+	text, err := os.ReadFile(filepath.Join(string(d), "stat"))
+	if err != nil {
+		return 0, err
+	}
+
+	// See Documentation/block/stat.rst in Linux.
+	var skipped, sectors int64
+	_, err = fmt.Sscan(string(text), &skipped, &skipped, &skipped, &skipped, &skipped, &skipped, &sectors)
+	return sectors * 512, err
+}
