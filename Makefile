@@ -72,20 +72,20 @@ lab: build ## build bin/colloid-lab, which runs a disposable cluster on this mac
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid-lab ./test/e2e/misbehave ./examples/bakery
 
 .PHONY: demo
-demo: ## take a shop through an update, a power cut and a rollback; KEEP=1 leaves it running; FILE=compose.yaml rehearses your own project
+demo: ## take a shop through an update, a power cut and a rollback; KEEP=1 leaves it running; HOSTS=2 uses two hosts and a witness; FILE=compose.yaml rehearses your own project
 	@echo "Compiling Colloid. The first time, this downloads its libraries and takes about five minutes on two cores."
 	@$(MAKE) --no-print-directory --silent lab PROGRESS=1
-	@bin/colloid-lab demo $(if $(filter-out 0,$(KEEP)),--keep) $(if $(filter-out 0,$(TOUR)),--tour) $(if $(FILE),--file "$(subst ~/,$(HOME)/,$(FILE))")
+	@bin/colloid-lab demo $(if $(HOSTS),--hosts $(HOSTS)) $(if $(filter-out 0,$(KEEP)),--keep) $(if $(filter-out 0,$(TOUR)),--tour) $(if $(FILE),--file "$(subst ~/,$(HOME)/,$(FILE))")
 
 .PHONY: chaos
 chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root; ARGS=partition selects one
 	@bin/colloid-lab chaos run --report bin/chaos-report.json $(ARGS)
 
 .PHONY: year
-year: lab ## live through releases and failures on three hosts with systemd; needs root; ARGS="--seed 7 --events 50"
+year: lab ## live through releases and failures on three hosts with systemd; needs root; HOSTS=2; ARGS="--seed 7 --events 50"
 	@.ci/install .ci/packages .ci/packages-full
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./test/chaos/shop
-	@bin/colloid-lab year $(ARGS)
+	@bin/colloid-lab year $(if $(HOSTS),--hosts $(HOSTS)) $(ARGS)
 
 # The end-to-end tests run last and alone, because the compiler and the simulator would starve their cells of CPU time.
 # The other packages run in reverse order, so that runnerd's tests, which mostly wait, overlap with compilation instead

@@ -114,6 +114,7 @@ var otherCommands = strings.Split("backups ls,backups now,backups verify,cells a
 	"diff,doctor,events,explain,images ls,images outdated,images prune,images pull,images rm,logs,network check,network ingress ca,"+
 	"network ingress renew,network vips,ps,relay,releases status,service,status,top,trust operator keygen,trust operator show,"+
 	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,"+
+	"cluster witness rm,cluster witness set,cluster witness test,"+
 	"volumes fill,volumes history,volumes ls,volumes promote,"+
 	"volumes scrub,volumes snapshot,wasm invoke", ",")
 

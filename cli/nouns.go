@@ -98,6 +98,7 @@ func clusterCommand(a *client.App) *cobra.Command {
 		cluster.UnlockCommand(a),
 		cluster.WaiveCommand(a),
 		policy,
+		provision.WitnessCommand(a),
 		security.ControlCommand(a),
 		security.AuditCommand(a),
 		host.MetricsCommand(a),

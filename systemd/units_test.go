@@ -86,7 +86,7 @@ func TestUnitsAreHardened(t *testing.T) {
 	tenths := map[string]int{"meshd": 15, "bpfd": 30, "gwd": 30, "edged": 20, "notifyd": 20, "volumed": 40, "runnerd": 70}
 	tenths["console"], tenths["metrics"], tenths["controld"] = 20, 20, 20
 	tenths["blockd"], tenths["mountd"] = 20, 50
-	tenths["backup"] = 20
+	tenths["backup"], tenths["witness"] = 20, 15
 
 	units, _ := filepath.Glob("colloid-*.service")
 	for _, unit := range units {

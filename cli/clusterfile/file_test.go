@@ -98,6 +98,8 @@ func TestNoSecretIsShownOrStored(t *testing.T) {
 		"dns_provider route53 id hunter2":                     "edged",
 		"dns_provider rfc2136 ns key hmac-sha256 hunter2":     "edged",
 		"neighbor 10.0.0.1 { password hunter2; asn 1 }":       "gwd",
+		"witness https://a.example { token hunter2 }":         "blockd",
+		"witness s3:https://a.example/b { s3_key a hunter2 }": "blockd",
 		"webhook json https://a:hunter2@a.example/hunter2":    "notifyd",
 		"registry a.example { username u; password hunter2 }": Registries,
 	} {

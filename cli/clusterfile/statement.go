@@ -99,6 +99,7 @@ func eachStatement(s *syntax.Statement, visit func(*syntax.Statement)) {
 // secretKeywords lists the statements, at any depth, whose last argument is a secret.
 var secretKeywords = map[string][]string{
 	"backup":   {"password", "s3_key"},
+	"blockd":   {"token", "s3_key"},
 	"controld": {"mirror"},
 	"edged":    {"dns_provider"},
 	"gwd":      {"password"},

@@ -275,6 +275,9 @@ func (c *change) apply(ctx context.Context) error {
 	if err := c.checkWithheld(ctx); err != nil {
 		return err
 	}
+	if err := checkWitnessChange(ctx, c); err != nil {
+		return err
+	}
 	if err := c.execute(ctx); err != nil {
 		return err
 	}

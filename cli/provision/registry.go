@@ -47,7 +47,7 @@ stay out of the cluster's state. The cluster file gets a reference to the passwo
 				}
 			}
 
-			password, err := askPassword(command.Context(), a)
+			password, err := askSecret(command.Context(), a, "Password")
 			if err != nil {
 				return err
 			}
@@ -113,14 +113,15 @@ func isEntryOf(s statement, registry string) bool {
 	return len(s.words) == 2 && registryName(s.words[1]) == registry
 }
 
-func askPassword(ctx context.Context, a *client.App) (string, error) {
+// askSecret reads a secret from the terminal without an echo, or else from standard input. name is capitalized.
+func askSecret(ctx context.Context, a *client.App, name string) (string, error) {
 	var text []byte
 	var err error
 	if file, ok := a.Input.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
 		if state, err := term.GetState(int(file.Fd())); err == nil { // Ctrl-C must not leave the echo off
 			defer context.AfterFunc(ctx, func() { _ = term.Restore(int(file.Fd()), state) })()
 		}
-		fmt.Fprint(a.Errors, "Password: ")
+		fmt.Fprint(a.Errors, name+": ")
 		text, err = term.ReadPassword(int(file.Fd()))
 		fmt.Fprintln(a.Errors)
 	} else {
@@ -128,13 +129,13 @@ func askPassword(ctx context.Context, a *client.App) (string, error) {
 	}
 
 	if err != nil {
-		return "", exit.Errorf(exit.Usage, "read the password: %w", err)
+		return "", exit.Errorf(exit.Usage, "read the %s: %w", strings.ToLower(name), err)
 	}
 
-	password := strings.TrimRight(string(text), "\r\n")
-	if password == "" || !utf8.ValidString(password) {
-		return "", exit.Errorf(exit.Usage, "the password is empty or is not UTF-8 text")
+	secret := strings.TrimRight(string(text), "\r\n")
+	if secret == "" || !utf8.ValidString(secret) {
+		return "", exit.Errorf(exit.Usage, "the %s is empty or is not UTF-8 text", strings.ToLower(name))
 	}
 
-	return password, nil
+	return secret, nil
 }

@@ -14,12 +14,15 @@ import (
 )
 
 const usage = `usage: blockd export /var/lib/colloid/blockd/groups/VOLUME FILE [SNAPSHOT]
-       blockd snapshots /var/lib/colloid/blockd/groups/VOLUME`
+       blockd snapshots /var/lib/colloid/blockd/groups/VOLUME
+       blockd witness [--listen ADDRESS] [--directory DIRECTORY]`
 
 var errUsage = errors.New("invalid arguments")
 
 // tools are the subcommands, which do not start the daemon.
-var tools = map[string]func(arguments []string) error{"export": export, "snapshots": snapshots}
+var tools = map[string]func(arguments []string) error{
+	"export": export, "snapshots": snapshots, "witness": serveWitness, "try-witness": tryWitness,
+}
 
 // runTool returns the exit status of a subcommand.
 func runTool(tool func([]string) error, arguments []string) int {

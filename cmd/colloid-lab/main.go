@@ -65,6 +65,9 @@ func (l *lab) demo() *cobra.Command {
 			if options.Keep && len(cluster.Find(labName)) > 0 {
 				return errExists
 			}
+			if err := checkHosts(options.Hosts); err != nil {
+				return err
+			}
 
 			// The cluster's options depend on the programs that are installed.
 			if !options.Tour && options.File == "" {
@@ -83,6 +86,17 @@ func (l *lab) demo() *cobra.Command {
 	command.Flags().BoolVar(&options.Keep, "keep", false, "leave the cluster running as the lab")
 	command.Flags().BoolVar(&options.Tour, "tour", false, "show the failover of processes, modules and a VIP instead")
 	command.Flags().StringVarP(&options.File, "file", "f", "", "take this Compose file through a drain and a power cut instead")
+	command.Flags().IntVar(&options.Hosts, "hosts", 3, hostsUsage)
 	command.MarkFlagsMutuallyExclusive("file", "tour")
+	command.MarkFlagsMutuallyExclusive("hosts", "tour")
 	return command
+}
+
+const hostsUsage = "number of hosts: 3, or 2 with a witness"
+
+func checkHosts(count int) error {
+	if count != 2 && count != 3 {
+		return errors.New("--hosts must be 2 or 3")
+	}
+	return nil
 }

@@ -17,7 +17,7 @@ import (
 
 func (l *lab) year() *cobra.Command {
 	command := &cobra.Command{
-		Use: "year [KIND...]", Short: "Live through a year's releases and failures on three hosts, judged by outside clients",
+		Use: "year [KIND...]", Short: "Live through a year's releases and failures on real hosts, judged by outside clients",
 		Long: "Draws events of all kinds, or of the named ones. Run it in the source tree. The kinds are:\n\n  " +
 			strings.Join(chaos.YearKinds(), "\n  "),
 		Example: "  colloid-lab year --seed 7 --events 10 release power-cut",
@@ -29,6 +29,7 @@ func (l *lab) year() *cobra.Command {
 	year := chaos.YearOptions{Output: os.Stdout}
 	flags := command.Flags()
 	flags.IntVar(&year.Events, "events", 0, "number of events (default: one of each kind)")
+	flags.IntVar(&year.Hosts, "hosts", 3, hostsUsage)
 	flags.Uint64Var(&options.Seed, "seed", 0, "seed that selects the events (default: from the clock)")
 	flags.StringVar(&layoutName, "layout", "lan", layoutUsage)
 	flags.StringVar(&year.Packages, "packages", "", `directory with the output of "make packages" (default: package the binaries)`)
@@ -39,6 +40,9 @@ func (l *lab) year() *cobra.Command {
 	command.RunE = func(command *cobra.Command, kinds []string) error {
 		if year.Events < 0 || options.Timeout < 0 || year.Interval <= 0 {
 			return errors.New("--interval must be positive, and --events and --timeout must not be negative")
+		}
+		if err := checkHosts(year.Hosts); err != nil {
+			return err
 		}
 
 		layout, err := cluster.FindLayout(layoutName)

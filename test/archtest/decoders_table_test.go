@@ -28,6 +28,8 @@ var unfuzzed = map[string]string{
 	"volumed/blockd/replica closedDevice.Read": "copies bytes unparsed",
 	"volumed/blockd/undo Log.Read":             "copies bytes unparsed",
 	"volumed/blockd/undo Reader.Read":          "copies bytes unparsed",
+	"cmd/blockd witnessOnInput":                "passes its input to blockd.ParsePolicy, which is fuzzed",
+	"volumed/blockd/witness openPool":          "passes its own file to encoding/json",
 	"volumed/blockd Export":                    "prints the text of its own file",
 	"volumed/blockd loadKey":                   "reads 32 bytes from its own file",
 	"volumed/blockd volume.open":               "passes its own file to protobuf",

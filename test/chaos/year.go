@@ -22,10 +22,11 @@ import (
 
 // YearOptions configure Year. Interval and Output are required.
 type YearOptions struct {
+	Hosts    int            // 2 for two hosts and a witness; default 3
 	Events   int            // how many to draw; 0 means one of each kind
 	Kinds    []string       // the kinds to draw from; empty means all of YearKinds
 	Packages string         // directory of the release to install; if empty, Options.Binaries are packaged
-	Layout   cluster.Layout // of the cluster's three hosts
+	Layout   cluster.Layout // of the cluster's hosts
 	Interval time.Duration  // between two requests of a client
 	Output   io.Writer      // receives the timeline and the table of downtime
 }
@@ -61,7 +62,7 @@ type year struct {
 
 	machines *cluster.Hosts
 	hosts    []*cluster.Host // those of the cluster
-	vault    *cluster.Host   // stores the backups
+	vault    *cluster.Host   // stores the backups, and is the witness of two hosts
 
 	random   *rand.Rand // of the current event
 	label    string     // of the current event, in the table of downtime

@@ -1,6 +1,7 @@
 package chaos
 
 import (
+	"cmp"
 	_ "embed"
 	"encoding/json"
 	"fmt"
@@ -50,7 +51,8 @@ func (y *year) setUp() {
 }
 
 func (y *year) startMachines() {
-	options := cluster.HostsOptions{Name: ClusterName, Hosts: 4, Layout: y.options.Layout, Binaries: y.Binaries}
+	count := cmp.Or(y.options.Hosts, 3)
+	options := cluster.HostsOptions{Name: ClusterName, Hosts: count + 1, Layout: y.options.Layout, Binaries: y.Binaries}
 	machines, err := cluster.StartHosts(y.ctx, options)
 	if err == nil {
 		y.machines = machines
@@ -58,8 +60,8 @@ func (y *year) startMachines() {
 	}
 	y.must(err)
 
-	y.hosts = machines.All[:3]
-	y.vault = machines.All[3]
+	y.hosts = machines.All[:count]
+	y.vault = machines.All[count]
 }
 
 func (y *year) stopMachines() {
@@ -102,7 +104,12 @@ func (y *year) createCluster() {
 	}
 
 	y.operate("colloid init root@host1")
-	y.operate("colloid cells add root@host2 root@host3")
+	if len(y.hosts) == 2 {
+		y.operate("colloid cells add root@host2")
+		y.addWitness()
+	} else {
+		y.operate("colloid cells add root@host2 root@host3")
+	}
 
 	hostKey := y.prepare(`ssh "root@$1" cat /etc/ssh/ssh_host_ed25519_key.pub | cut -d' ' -f1,2`, y.vault.Name)
 	y.operate(fmt.Sprintf("colloid cluster policy add backup 'destination sftp:admin@%s:/home/admin/backups' 'password secret' "+
@@ -111,6 +118,12 @@ func (y *year) createCluster() {
 
 	y.operate("colloid images push localhost/postgres:1")
 	y.operate("colloid images push localhost/tools:1")
+}
+
+// addWitness follows the guide to make the vault the witness.
+func (y *year) addWitness() {
+	y.must(y.vault.InstallWitness(y.ctx, "dist"))
+	y.operate(y.vault.WitnessCommand())
 }
 
 // installBackupKey lets a fresh host log in to the vault.

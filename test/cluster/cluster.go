@@ -322,6 +322,7 @@ func (c *Cluster) Close() error {
 		problems = append(problems, cell.Kill())
 	}
 
+	problems = append(problems, membership{directory: c.witnessDirectory()}.killAll())
 	problems = append(problems, c.network.close(), removeControlGroups(c.Directory))
 	problems = append(problems, unmountBelow(c.Directory), os.RemoveAll(c.Directory))
 	return errors.Join(problems...)

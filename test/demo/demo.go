@@ -19,12 +19,21 @@ import (
 type Options struct {
 	// Cluster must allow hello and hello.wasm, and its binaries must include bakery.
 	Cluster cluster.Options
+	// Hosts is 3, or 2 for two hosts and a witness. The tour always has three.
+	Hosts int
 	// Keep leaves the cluster running after a successful demo.
 	Keep bool
 	// Tour selects the tour even if the bakery could run.
 	Tour bool
 	// File, if not empty, is a Compose file to rehearse in place of the bakery.
 	File string
+}
+
+func (o Options) describeHosts() string {
+	if o.Hosts == 2 {
+		return "two hosts and a witness"
+	}
+	return "three hosts"
 }
 
 // errCannotStart marks a failure before the bakery's first visit. The probes cannot foresee all that a machine may lack, such

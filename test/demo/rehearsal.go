@@ -48,9 +48,10 @@ func rehearse(ctx context.Context, options Options) error {
 		return fmt.Errorf("cannot rehearse %s: %w", options.File, err)
 	}
 
-	fmt.Println("Starting three hosts on this machine. They have no access to the Internet, and your files stay unchanged.")
+	fmt.Printf("Starting %s on this machine. They have no access to the Internet, and your files stay unchanged.\n",
+		options.describeHosts())
 	options.Cluster.PolicyLines += "port_min 1\n"
-	c, err := startEdges(ctx, options.Cluster)
+	c, err := startEdges(ctx, options.Cluster, options.Hosts)
 	if err != nil {
 		return err
 	}

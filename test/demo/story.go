@@ -51,20 +51,33 @@ func (s *story) steps() []step {
 	}
 }
 
-// startEdges starts a cluster in which each host is an edge.
-func startEdges(ctx context.Context, options cluster.Options) (*cluster.Cluster, error) {
+// startEdges starts a cluster in which each host is an edge. Two hosts get a witness.
+func startEdges(ctx context.Context, options cluster.Options, hosts int) (*cluster.Cluster, error) {
 	policies := map[string]string{"edged": edgePolicy}
 	maps.Copy(policies, options.HelperPolicies)
 	options.HelperPolicies = policies
+	options.Cells = hosts
 
-	return cluster.Start(ctx, options)
+	c, err := cluster.Start(ctx, options)
+	if err != nil || hosts != 2 {
+		return c, err
+	}
+
+	witness, err := c.StartWitness(ctx)
+	if err == nil {
+		err = witness.Configure()
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return c, nil
 }
 
 // runStory plays the story on a new cluster.
 func runStory(ctx context.Context, options Options) error {
-	fmt.Println("Starting three hosts on this machine, with Colloid's default settings. The demo takes about 90 s.")
+	fmt.Printf("Starting %s on this machine, with Colloid's default settings. The demo takes about 90 s.\n", options.describeHosts())
 
-	c, err := startEdges(ctx, options.Cluster)
+	c, err := startEdges(ctx, options.Cluster, options.Hosts)
 	if err != nil {
 		return err
 	}
@@ -247,7 +260,11 @@ func (s *story) cutPower(ctx context.Context) error {
 	}
 	s.bakery.powerCuts.Add(1)
 
-	narrate("The other hosts wait 10 s, in case that is only a hiccup. Then they take over.")
+	if len(s.cluster.Cells) == 2 {
+		narrate("The other host waits 10 s, in case that is only a hiccup. Then it asks the witness, and takes over.")
+	} else {
+		narrate("The other hosts wait 10 s, in case that is only a hiccup. Then they take over.")
+	}
 	if err := cluster.WaitFor(ctx, failoverLimit, "the shop to answer", s.bakery.read); err != nil {
 		return err
 	}
@@ -270,7 +287,7 @@ func (s *story) cutPower(ctx context.Context) error {
 		return err
 	}
 
-	narrate("%s has caught up, so the data is on three hosts again.", victim.Name)
+	narrate("%s has caught up, so the data is on every host again.", victim.Name)
 	return nil
 }
 

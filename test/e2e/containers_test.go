@@ -52,6 +52,14 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 	before func(*cluster.Cluster) error, helpers ...string,
 ) *containers {
 	t.Helper()
+	return startContainerCells(t, 3, more, before, helpers...)
+}
+
+// startContainerCells is like startContainersOn, for any number of cells.
+func startContainerCells(t *testing.T, cells int, more func(registry string, cell int) string,
+	before func(*cluster.Cluster) error, helpers ...string,
+) *containers {
+	t.Helper()
 	testenv.Needs(t, testenv.Containers)
 	if testing.Short() {
 		t.Skip("starts real cells: not with -short")
@@ -61,7 +69,7 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 	}
 
 	c := &containers{credentials: filepath.Join(t.TempDir(), "credentials")}
-	c.fixture = startWith(t, cluster.Options{Helpers: helpers, CellArguments: []string{"--credentials", c.credentials}, Policy: func(cl *cluster.Cluster, cell int) (string, error) {
+	c.fixture = startWith(t, cluster.Options{Cells: cells, Helpers: helpers, CellArguments: []string{"--credentials", c.credentials}, Policy: func(cl *cluster.Cluster, cell int) (string, error) {
 		if c.registry == nil && before != nil {
 			if err := before(cl); err != nil {
 				return "", err

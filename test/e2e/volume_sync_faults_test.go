@@ -234,9 +234,11 @@ func (f *syncFixture) deafen(cell *cluster.Cell) func() {
 	if f.random.IntN(2) == 0 {
 		f.must(cell.Deafen(others...))
 	} else {
-		f.must(others[0].Deafen(cell), others[1].Deafen(cell))
+		for _, other := range others {
+			f.must(other.Deafen(cell))
+		}
 	}
-	return func() { f.must(cell.Hear(), others[0].Hear(), others[1].Hear()) }
+	return func() { f.must(f.Heal()) }
 }
 
 // isolateOwner leaves the owner's mount in place while another cell takes over.

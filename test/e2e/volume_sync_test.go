@@ -94,11 +94,18 @@ type syncFixture struct {
 	watchdog    *time.Timer
 	random      *rand.Rand
 	stopClients func()
+	witness     *cluster.Witness // of two cells
 }
 
-func startSyncDatabases(t *testing.T) *syncFixture {
-	c := startContainersOn(t, nil, func(cl *cluster.Cluster) error {
-		for cell := range 3 {
+func startSyncDatabases(t *testing.T, cells int) *syncFixture {
+	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("COLLOID_SYNC_SEED"), fmt.Sprint(time.Now().Unix())), 10, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("COLLOID_SYNC_SEED=%d", seed)
+
+	c := startContainerCells(t, cells, nil, func(cl *cluster.Cluster) error {
+		for cell := range cells {
 			if err := cl.WriteHelperPolicy(cell, "mountd", cluster.SyncPolicy); err != nil {
 				return err
 			}
@@ -110,12 +117,13 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 			}
 		}
 
-		return shellIn(cl.Directory, `for c in cell-1 cell-2 cell-3; do
+		return shellIn(cl.Directory, `for c in $(seq -f cell-%g `+strconv.Itoa(cells)+`); do
 			mkdir -p $c/blockd; mkfs.ext4 -q -m 0 -b 4096 $c/disk 3G; mount -o loop $c/disk $c/blockd; done`)
 	}, "blockd", "mountd", "backup")
 
 	f := &syncFixture{databases: append(slices.Clone(testDatabases), mariaDB), watchdog: watch(t, c.Cluster)}
 	f.fixture = c.fixture
+	f.random = rand.New(rand.NewPCG(seed, 0))
 	t.Cleanup(f.diagnose)
 	f.acknowledged = map[*testDatabase][]int{}
 	c.registry.Push(t, "pg:1", debimage.PostgreSQL(t))
@@ -320,21 +328,24 @@ func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 		return
 	}
 
-	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("COLLOID_SYNC_SEED"), fmt.Sprint(time.Now().Unix())), 10, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
+	startSyncDatabases(t, 3).soak(faultDeck{faults: syncFaults, fullTier: fullTierFaults, soakCount: 200})
+}
 
-	t.Logf("COLLOID_SYNC_SEED=%d", seed)
-	f := startSyncDatabases(t)
-	f.random = rand.New(rand.NewPCG(seed, 0))
+// faultDeck holds the faults of a soak.
+type faultDeck struct {
+	faults    []syncFault
+	fullTier  string // the names of those that the full tier runs
+	soakCount int
+}
+
+func (f *syncFixture) soak(deck faultDeck) {
 	count := 0
 	early := f.written()
 	snapshot := strings.Fields(f.volume(0, "snapshot"))[0]
 
 	backups := f.startBackups()
 	stopSnapshots := f.churnSnapshots(snapshot)
-	for fault := range f.chooseFaults(os.Getenv("COLLOID_SYNC_FAULTS")) {
+	for fault := range f.chooseFaults(deck, os.Getenv("COLLOID_SYNC_FAULTS")) {
 		count++
 		f.survive(count, fault)
 		if count%5 == 0 { // no row is ever deleted, so a loss cannot go unnoticed
@@ -347,35 +358,35 @@ func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 	f.checkRestore(backups)
 	f.checkRollback(snapshot, early)
 	f.checkImages()
-	t.Logf("survived %d faults", count)
+	f.t.Logf("survived %d faults", count)
 }
 
-func (f *syncFixture) chooseFaults(choice string) iter.Seq[syncFault] {
+func (f *syncFixture) chooseFaults(deck faultDeck, choice string) iter.Seq[syncFault] {
 	limit, err := time.ParseDuration(choice)
 	switch {
 	case err == nil:
 		end := time.Now().Add(limit)
-		return f.randomFaults(func(int) bool { return time.Now().Before(end) })
+		return f.randomFaults(deck.faults, func(int) bool { return time.Now().Before(end) })
 	case choice == "" && testenv.IsSoak():
-		return f.randomFaults(func(done int) bool { return done < 200 })
+		return f.randomFaults(deck.faults, func(done int) bool { return done < deck.soakCount })
 	}
 
 	var chosen []syncFault
-	for name := range strings.FieldsSeq(cmp.Or(choice, fullTierFaults)) {
-		i := slices.IndexFunc(syncFaults, func(fault syncFault) bool { return fault.name == name })
+	for name := range strings.FieldsSeq(cmp.Or(choice, deck.fullTier)) {
+		i := slices.IndexFunc(deck.faults, func(fault syncFault) bool { return fault.name == name })
 		if i < 0 {
 			f.t.Fatalf("there is no fault %q", name)
 		}
-		chosen = append(chosen, syncFaults[i])
+		chosen = append(chosen, deck.faults[i])
 	}
 
 	return slices.Values(chosen)
 }
 
 // randomFaults deals faults from a shuffled deck, so that a long run is sure to contain every kind.
-func (f *syncFixture) randomFaults(more func(done int) bool) iter.Seq[syncFault] {
+func (f *syncFixture) randomFaults(faults []syncFault, more func(done int) bool) iter.Seq[syncFault] {
 	var deck []syncFault
-	for _, fault := range syncFaults {
+	for _, fault := range faults {
 		deck = append(deck, slices.Repeat([]syncFault{fault}, fault.weight)...)
 	}
 

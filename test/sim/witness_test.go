@@ -94,6 +94,17 @@ func TestWhileTheWitnessIsDownTheOwnerSurvivesTheSpare(t *testing.T) {
 	c.awaitFailover("quorum")
 }
 
+func TestAnOwnerThatLosesBothTheSpareAndTheWitnessCanBePromoted(t *testing.T) {
+	c := newWitnessedPair(t)
+	owner, spare := c.pair()
+	c.SetWitnessDown(true)
+	spare.PowerOff()
+	c.awaitAlarmText(owner, "nor the witness")
+
+	c.promote(owner)
+	c.awaitWrite(20 * time.Second)
+}
+
 func TestIndependentPromotionsBothStop(t *testing.T) {
 	for survivor := range 2 {
 		t.Run(fmt.Sprint(survivor), func(t *testing.T) {

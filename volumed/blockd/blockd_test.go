@@ -20,6 +20,8 @@ func TestTheHoldersMemoryFitsTheRequestsAndTheStage(t *testing.T) {
 func FuzzParsePolicy(f *testing.F) {
 	f.Add([]byte("port 2000\nvolumes 3\ndelete false"))
 	f.Add([]byte("port 22"))
+	f.Add([]byte("witness s3:https://s3.test/bucket { s3_key a b; s3_region c }"))
+	f.Add([]byte("witness https://[::1] { token ABCDEFGHIJKLMNOPQRSTUVWXYZ }"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if policy, err := ParsePolicy("blockd.policy", text); err == nil && (policy.Port < 1024 || policy.Groups > groupsMax) {
 			t.Fatalf("accepted %+v", policy)

@@ -37,6 +37,7 @@ import (
 	"colloid.net/ipc/blockpb"
 	"colloid.net/ipc/unixsock"
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/witness"
 	"colloid.net/volumed/holder"
 )
 
@@ -59,6 +60,7 @@ type Daemon struct {
 	roomMiB  atomic.Uint32 // roughly the disk's room, without evictable snapshots; 0 while meshd is not connected
 
 	disk       hostDisk
+	witnesses  *witness.Pool
 	sessions   atomic.Int32 // that are open
 	handedOver sync.Once
 
@@ -89,6 +91,8 @@ func Open(p *helper.Process) (*Daemon, error) {
 	d.disk.directory = d.directoryOf("")
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	d.policy.Store(new(d.file.Policy()))
+	d.witnesses = witness.OpenPool(filepath.Join(p.Directory, "witnesses"))
+	d.witnesses.Configure(d.file.Policy().Witness)
 	if err := d.load(); err != nil {
 		d.Close()
 		return nil, err
@@ -97,6 +101,7 @@ func Open(p *helper.Process) (*Daemon, error) {
 	p.Release = d.linger
 	p.Do(d.Tick)
 	d.workers.Go(d.beat)
+	d.workers.Go(func() { d.witnesses.Run(d.ctx, d.needsWitness) })
 	d.workers.Go(func() { returnMemory(d.ctx) })
 	d.workers.Go(func() {
 		for {
@@ -317,6 +322,7 @@ func (d *Daemon) Tick() {
 	policy := d.file.Policy()
 	policy.Delete = policy.Delete && d.file.Err() == nil
 	d.policy.Store(&policy)
+	d.witnesses.Configure(policy.Witness)
 	d.lacksCPU = len(d.allVolumes()) > 0 && pressure.Read(pressure.CPU).IsSevere()
 	d.flush()
 }
@@ -449,6 +455,7 @@ func (d *Daemon) flush() {
 	host.CleanupError = describe(d.process.Cleanups.Err(background.AlarmAfter))
 	host.Stopping = d.isStopping
 	host.CpuPressure = d.lacksCPU
+	host.Witness = d.describeWitness()
 	d.advertiseRoom(host)
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
 		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")

@@ -1,6 +1,9 @@
 package blockd
 
-import "colloid.net/internal/policyfile/keyword"
+import (
+	"colloid.net/internal/policyfile/keyword"
+	"colloid.net/volumed/blockd/witness"
+)
 
 // PortDefault is the TCP port on which blockd accepts connections from other cells.
 const PortDefault = 12423
@@ -13,6 +16,7 @@ type Policy struct {
 	Delete bool // the cluster may delete replicas
 
 	Compression bool // the host compresses the writes of the volumes that it owns
+	Witness     witness.Config
 }
 
 const groupsMax = 1024
@@ -21,11 +25,12 @@ const groupsMax = 1024
 func ParsePolicy(name string, text []byte) (Policy, error) {
 	policy := Policy{Port: PortDefault, Groups: 128, Delete: true, Compression: true}
 
-	var keywords keyword.Table
+	keywords := keyword.Table{Secret: true}
 	keyword.Number(&keywords, "port", &policy.Port, 1024, 65535)
 	keyword.Number(&keywords, "volumes", &policy.Groups, 0, groupsMax)
 	keywords.Bool("delete", &policy.Delete)
 	keywords.Bool("compression", &policy.Compression)
+	keywords.Statement("witness", policy.Witness.Set)
 
 	err := keywords.Parse(name, text)
 	return policy, err

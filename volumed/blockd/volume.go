@@ -50,6 +50,7 @@ type volume struct {
 	isResting        atomic.Bool                     // Daemon.beat has taken over from its ticks
 	evictable        atomic.Int64                    // see replica.Space.Evictable; 0 without a leader
 	superseded       atomic.Int64                    // see replica.Space.Superseded
+	tickets          atomic.Pointer[[]store.Ticket]  // see replica.Casting.Tickets; nil until the replica has been open
 
 	// These belong to the goroutine in run.
 	files    *replicaFiles
@@ -304,7 +305,10 @@ func (v *volume) open() error {
 
 	v.do(func() {
 		var r *replica.Replica
-		r, err = replica.Open(replica.Config{Files: stored, Now: now, Compresses: v.daemon.compresses, Send: v.send, Background: v.inBackground})
+		r, err = replica.Open(replica.Config{
+			Files: stored, Now: now, Compresses: v.daemon.compresses, Send: v.send, Background: v.inBackground,
+			Witnesses: volumeWitnesses{v},
+		})
 		if err != nil {
 			return
 		}
@@ -467,6 +471,7 @@ func (v *volume) step(tick bool) {
 
 		v.driveScrub(want)
 		status = r.Status()
+		v.tickets.Store(new(status.Casting.Tickets))
 		v.yieldToSlowDisk(&status)
 		v.maintainSpace(want, &status)
 		v.driveMount(want, &status)

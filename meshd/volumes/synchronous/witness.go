@@ -46,7 +46,8 @@ func (c *Driver) describeWitness(s *api.Status) {
 	if w.Failing {
 		s.Raise(api.AlarmWitnessFailing.Warning(
 			fmt.Sprintf("%v cannot use the witness, so a failover between two replicas is manual: %s", c.self, w.Problem),
-			"Repair the witness or the network. Automatic failover then resumes by itself.").ForCell(c.self))
+			"Repair the witness or the network, and check it with `colloid cluster witness test`. "+
+				"Automatic failover then resumes by itself.").ForCell(c.self))
 	}
 
 	for _, cell := range slices.Sorted(maps.Keys(c.hosts)) {
