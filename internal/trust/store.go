@@ -687,19 +687,20 @@ func (l *Store) Admits(cell Key) bool {
 
 // Permits returns nil if an encoded spec may start: it is a head, its rollback revision or a scheduled run of it.
 func (l *Store) Permits(key string, raw []byte) error {
-	heads, digest := l.Heads[key], Digest(sha256.Sum256(raw))
+	heads := l.Heads[key]
 	for _, head := range heads {
 		if bytes.Equal(head.Value, raw) {
 			return nil
 		}
 
 		// Cells start scheduled runs while no operator is present to sign them.
-		if spec, err := workload.Decode(head.Value); err == nil && isRun(spec, raw) {
+		if strings.HasPrefix(key, "job.") && isRun(head.Value, raw) {
 			return nil
 		}
 	}
 
 	// Cells also roll a failed update back by themselves, so the signer names that revision in advance.
+	digest := Digest(sha256.Sum256(raw))
 	if slices.ContainsFunc(heads, func(head *Statement) bool { return head.Rollback == digest }) {
 		return l.checkClaim(key, raw)
 	}
@@ -714,11 +715,16 @@ func (l *Store) Permits(key string, raw []byte) error {
 	return errors.New("this revision has no signature that chains to the pinned root")
 }
 
-func isRun(job *workload.Spec, raw []byte) bool {
-	run, err := workload.Decode(raw)
+func isRun(signed, raw []byte) bool {
+	job, err := workload.Decode(signed)
 	if err != nil || job.Schedule == "" {
 		return false
 	}
+	run, err := workload.Decode(raw)
+	if err != nil {
+		return false
+	}
+
 	job.Schedule, job.Run = "", run.Run
 	expected, _ := workload.Encode(job)
 	return bytes.Equal(expected, raw)

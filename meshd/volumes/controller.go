@@ -49,7 +49,7 @@ func (k Kind) setting() workload.Replication {
 
 // Workloads is the controller's view of the orchestrator.
 type Workloads interface {
-	// Generation changes whenever the results of Workloads, Target or Candidates may have changed.
+	// Generation changes whenever the result of another method may have changed.
 	Generation() uint64
 	// Workloads yields the workloads with volumes, by key.
 	Workloads() iter.Seq2[string, *workload.Spec]
@@ -74,6 +74,8 @@ type Driver interface {
 	Receive(from wire.CellID, payload []byte)
 	// SetDemands replaces the volumes that workloads need, by name. They must not be modified.
 	SetDemands(map[string]*Demand)
+	// PlacementChanged reports that any answer of [Workloads] may have changed.
+	PlacementChanged()
 	// Volume returns the volume with a name, or nil if no workload needs it and no cell reports it.
 	Volume(name string) Volume
 
@@ -132,6 +134,7 @@ type Controller struct {
 
 	generation uint64
 	specs      map[string]*workload.Spec
+	uses       map[string]use // has the keys of specs
 	demands    [len(kinds)]map[string]*Demand
 
 	removableAt map[string]clock.Instant // see removalDelay
@@ -172,6 +175,7 @@ func (c *Controller) each(event func(Driver)) {
 // Reset implements controller.Controller.
 func (c *Controller) Reset() {
 	c.specs = nil
+	c.uses = nil
 	clear(c.demands[:])
 
 	for _, d := range c.deferred {
@@ -221,7 +225,7 @@ func (c *Controller) Tick() {
 	if c.generation != c.workloads.Generation() {
 		c.generation = c.workloads.Generation()
 		c.readSpecs()
-		c.ClusterChanged() // the targets may have changed
+		c.each(Driver.PlacementChanged)
 	}
 
 	c.executeDeferred()
@@ -240,21 +244,32 @@ func (c *Controller) Exists(kind Kind, name string) bool {
 // volumeOf returns the volume that has, or will have, the data of a replica, or nil. The data decides the kind, and
 // only otherwise the spec.
 func (c *Controller) volumeOf(key string, slot uint16) (Volume, Kind) {
-	if c.specs[key] == nil { // the orchestrator may ask before this controller's next tick
+	u, isKnown := c.uses[key]
+	if !isKnown { // the orchestrator may ask before this controller's next tick
 		c.readSpecs()
+		u, isKnown = c.uses[key]
 	}
-
-	spec := c.specs[key]
-	if spec == nil {
+	if !isKnown {
 		return nil, Snapshot
 	}
 
-	kind, name := kindOf(spec), spec.VolumeGroup(key, slot)
+	name := u.first
+	if slot > 0 {
+		name = c.specs[key].VolumeGroup(key, slot)
+	}
+
+	kind := u.kind
 	if c.Exists(kind.other(), name) && !c.Exists(kind, name) {
 		kind = kind.other()
 	}
 
 	return c.drivers[kind].Volume(name), kind
+}
+
+// use is what volumeOf needs of a spec. Each placement looks volumes up many times.
+type use struct {
+	kind  Kind
+	first string // the name of the first replica's volume
 }
 
 // Owner returns the cell that owns the volumes of a replica, whether it is alive or not.

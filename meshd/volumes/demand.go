@@ -110,6 +110,11 @@ func (c *Controller) readSpecs() {
 	}
 
 	c.specs = specs
+	c.uses = map[string]use{}
+	for key, spec := range specs {
+		c.uses[key] = use{kind: kindOf(spec), first: spec.VolumeGroup(key, 0)}
+	}
+
 	for _, kind := range kinds {
 		demands := c.mergeDemands(kind)
 		for name := range c.demands[kind] {

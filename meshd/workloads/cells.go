@@ -127,8 +127,8 @@ func (cs *cells) refreshCells() {
 		cs.freed = true
 	}
 
-	// Freed room can change the candidates for volumes; see Generation.
-	if cs.freed && len(cs.views.groups) > 0 {
+	// A cell's free capacity affects the candidates for volumes; see Generation.
+	if (cs.freed || cs.filled) && len(cs.views.groups) > 0 {
 		cs.views.generation++
 	}
 

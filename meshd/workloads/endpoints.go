@@ -35,12 +35,16 @@ func (v *workloadView) instances() iter.Seq2[wire.CellID, *schema.EndpointInstan
 
 // instancesOf is like instances, for one replica.
 func (v *workloadView) instancesOf(slot uint16) iter.Seq2[wire.CellID, *schema.EndpointInstance] {
+	return instancesIn(v.recordsOf(slot)) // short enough to be inlined, so that a loop allocates nothing
+}
+
+func (v *workloadView) recordsOf(slot uint16) []*record {
 	start, _ := v.searchRecord(0, slot)
 	end := start
 	for end < len(v.records) && v.records[end].slot == slot {
 		end++
 	}
-	return instancesIn(v.records[start:end])
+	return v.records[start:end]
 }
 
 func instancesIn(records []*record) iter.Seq2[wire.CellID, *schema.EndpointInstance] {

@@ -104,8 +104,8 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 	if view.settling(rc.host.Now()) {
 		rc.wakeAt(view, view.settled)
 	}
-	if view.group != "" {
-		rc.views.generation++ // the volume controller depends on the plan
+	if view.group != "" || slices.ContainsFunc(rc.views.members(view), (*workloadView).hasVolumes) {
+		rc.views.generation++ // the volume controller depends on the plans of the whole project
 	}
 
 	// No key of the workload changes when a cell gets room, a cell joins, or a signature arrives. If the workload may

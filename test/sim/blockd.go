@@ -87,7 +87,14 @@ func newBlockd(n *Node) *blockd {
 }
 
 func (b *blockd) config() synchronous.Config {
-	return synchronous.Config{Desire: b.desire, Random: b.node.world.random.Uint64}
+	return synchronous.Config{Desire: b.desire, Random: b.node.world.random.Uint64, Overdue: b.overdue}
+}
+
+// overdue fails the run, because a volume has missed an event. An orchestrator with queued work had yet to send that event.
+func (b *blockd) overdue(volume, before, after string) {
+	if n := b.node; n.wasIdle {
+		n.world.fail("SETTLED", "only the periodic review on n%d has changed the decision about %s\nfrom %s\nto %s", n.Index, volume, before, after)
+	}
 }
 
 func (b *blockd) powerOff() {

@@ -49,7 +49,8 @@ type Node struct {
 	due     clock.Instant // the cell's deadline after its last input
 	ticks   int           // consecutive ticks at tickAt
 	tickAt  clock.Instant
-	run     int // counts meshd starts on this machine
+	wasIdle bool // the orchestrator had no queued work before the latest tick
+	run     int  // counts meshd starts on this machine
 	// rebooted is set from a loss of power until meshd starts.
 	rebooted bool
 
@@ -304,6 +305,7 @@ func (n *Node) ticked(number uint64) {
 		n.world.fail("BUSY-LOOP", "n%d keeps asking for a tick at once", n.Index)
 	}
 
+	n.wasIdle = n.Orchestrator().Idle()
 	n.cell.Tick(now)
 	n.after()
 }
@@ -329,6 +331,10 @@ type nodeLogger Node
 
 // Log implements cell.Logger.
 func (l *nodeLogger) Log(level cell.Level, text string, fields ...any) {
+	if l.world.options.Trace == nil && l.world.options.Debug == nil {
+		return
+	}
+
 	for i := 0; i+1 < len(fields); i += 2 {
 		text += fmt.Sprintf(" %v=%v", fields[i], fields[i+1])
 	}

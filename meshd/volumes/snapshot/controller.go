@@ -164,6 +164,9 @@ func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 	g.reports = slices.DeleteFunc(g.reports, func(e evidence) bool { return g.isRemoved(e.Config.UID) })
 }
 
+// PlacementChanged implements volumes.Driver.
+func (c *Driver) PlacementChanged() { c.ClusterChanged() }
+
 // Deadline implements controller.Controller.
 func (c *Driver) Deadline() clock.Instant { return c.next }
 

@@ -9,10 +9,10 @@ func (c *Driver) Borrow(name string) (release func()) {
 	}
 
 	g.borrowers++
-	c.wake(0)
+	g.wake(0)
 	return func() {
 		g.borrowers--
-		c.wake(0)
+		g.wake(0)
 	}
 }
 

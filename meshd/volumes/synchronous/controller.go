@@ -60,6 +60,8 @@ type Config struct {
 	Network Network
 	// BackedUpSince returns the time of a volume's oldest intact backup, or zero. It may be nil.
 	BackedUpSince func(volume string) time.Time
+	// Overdue, which only tests set, is called if the review of a settled volume has changed a decision; see reviewInterval.
+	Overdue func(volume, before, after string)
 }
 
 // Driver is the driver of synchronous volumes on one cell.
@@ -71,7 +73,8 @@ type Driver struct {
 	self   wire.CellID
 	groups map[string]*group
 	hosts  map[wire.CellID]*blockpb.Host
-	next   clock.Instant
+	next   clock.Instant // of the next tick
+	review clock.Instant // when all groups step next, whether they have a reason or not
 
 	measurements uint64 // counts the changes of hosts that affect distances
 
@@ -122,14 +125,12 @@ func (c *Driver) Reset() {
 // ClusterChanged implements controller.Controller.
 func (c *Driver) ClusterChanged() {
 	if len(c.groups) > 0 || c.blockd != nil || c.host.Helper(HelperName).Expected {
-		c.wake(0)
+		c.wakeAll()
 	}
 }
 
 // Republish implements controller.Controller.
 func (c *Driver) Republish() { c.ClusterChanged() }
-
-func (c *Driver) wake(delay time.Duration) { c.next = min(c.next, c.host.Now().Add(delay)) }
 
 func (c *Driver) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
 
@@ -160,6 +161,7 @@ func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 		if !exists {
 			delete(c.hosts, cell)
 		}
+		c.wakeAll()
 	case !workload.ValidVolumeGroup(name):
 		return
 	case kind == "sync" && exists:
@@ -168,11 +170,11 @@ func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 		c.group(name).setReport(cell, nil)
 	case kind == "rm" && exists:
 		c.group(name).markRemoved(id)
-	case kind == "rep" && c.groups[name] == nil:
-		return // a snapshot volume matters only to its namesake, and its reports change often
 	}
 
-	c.wake(0)
+	if g := c.groups[name]; g != nil {
+		g.wake(0)
+	}
 }
 
 func decodeHost(value []byte) *blockpb.Host {
@@ -216,10 +218,7 @@ func (c *Driver) Tick() {
 
 	c.next = clock.Never
 	c.publishHost()
-	for _, g := range c.sortedGroups() {
-		g.step()
-	}
-
+	c.stepGroups()
 	c.commandHistories()
 }
 
@@ -281,7 +280,7 @@ func (c *Driver) HelperListed(host *blockpb.Host) {
 		g.sent = nil // blockd may have refused it
 	}
 
-	c.wake(0)
+	c.wakeAll()
 }
 
 // HelperStatus handles blockd's report on one replica.
@@ -302,7 +301,7 @@ func (c *Driver) HelperStatus(status *blockpb.Status) {
 		g.sent = nil
 	}
 
-	c.wake(0)
+	g.wake(0)
 }
 
 func (c *Driver) member(id wire.CellID) controller.Member {

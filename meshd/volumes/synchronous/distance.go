@@ -23,8 +23,6 @@ import (
 const (
 	// roundTripsMax keeps a cell's list of round trips within the size of a value.
 	roundTripsMax = 24
-	// remeasureInterval is how often a cell whose peers are all near checks that they still are.
-	remeasureInterval = 10 * time.Second
 	// unmeasured stands for a round trip that no cell has published. It ranks behind all others.
 	unmeasured = time.Hour
 )
@@ -61,9 +59,8 @@ func (c *Driver) measure() (list []*blockpb.RoundTrip) {
 		}
 
 		// No event reports a new measurement, and the first ones are often too long.
-		c.wake(remeasureInterval)
 		if roundTrip > workload.NearRoundTrip && len(c.hosts) <= roundTripsMax {
-			c.wake(stepInterval)
+			c.tickAfter(stepInterval)
 		}
 	}
 

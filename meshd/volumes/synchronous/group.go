@@ -22,7 +22,6 @@ import (
 )
 
 const (
-	stepInterval = time.Second
 	// silenceMax is how long a volume may lack a leader while the owner's cell is alive. It lets blockd restart there.
 	silenceMax = 6 * time.Second
 	// stagger separates the campaigns of the replicas, so that the preferred one usually wins. See campaignTurn.
@@ -33,9 +32,7 @@ const (
 	retireDelay = 10 * time.Second
 	// offlineDelay is how long blockd may be away before the cell reports its replicas as offline.
 	offlineDelay = 5 * time.Second
-	// metricsInterval limits how often a report is published only because a measurement has changed.
-	metricsInterval = 10 * time.Second
-	peersMax        = 16
+	peersMax     = 16
 )
 
 // identity names one line of a volume's history. Replicas talk to each other only within it.
@@ -57,11 +54,14 @@ type group struct {
 	removed map[uint64]bool // IDs of volumes with this name that an operator has removed; see removalID
 	census  *census         // nil after a change of reports or removed
 
+	due        clock.Instant // of the next step
+	wasSettled bool          // at the last step
+
 	local       *blockpb.Status // nil if blockd has no replica
 	hadLeader   clock.Instant   // when the local replica last had a leader, or was first seen
 	inStep      time.Time       // when it was last known to be one of two with every commit, or zero
 	sent        *blockpb.Desired
-	published   clock.Instant
+	isPublished bool // the report has been published since the last review, so a change of its metrics can wait
 	answered    volumes.Answer
 	usedPercent uint32 // of the local mount's space or inodes, at the last step
 	distances   distances
@@ -119,16 +119,29 @@ func (g *group) hasData(volume uint64) bool {
 
 // census is what follows from a group's reports and removals. Every step asks for it many times.
 type census struct {
-	current  identity
-	replicas []wire.CellID
+	current      identity
+	replicas     []wire.CellID
+	exists       bool
+	owner        wire.CellID
+	ownersReport *blockpb.Report
 }
 
 func (g *group) takeCensus() *census {
-	if g.census == nil {
-		current := g.chooseCurrent()
-		g.census = &census{current: current, replicas: g.replicasOf(current)}
+	if g.census != nil {
+		return g.census
 	}
-	return g.census
+
+	c := &census{current: g.chooseCurrent(), exists: len(g.holders()) > 0}
+	c.replicas = g.replicasOf(c.current)
+	for _, cell := range c.replicas {
+		if g.reports[cell].Led > c.ownersReport.GetLed() {
+			c.owner = cell
+			c.ownersReport = g.reports[cell]
+		}
+	}
+
+	g.census = c
+	return c
 }
 
 // setReport replaces the report of a cell, or deletes it if report is nil.
@@ -225,13 +238,8 @@ func (g *group) replicasOf(current identity) []wire.CellID {
 
 // owner returns the cell that led last, whether it is alive or not, and its report. Both are zero if there is none.
 func (g *group) owner() (owner wire.CellID, report *blockpb.Report) {
-	for _, cell := range g.takeCensus().replicas {
-		if g.reports[cell].Led > report.GetLed() {
-			owner = cell
-			report = g.reports[cell]
-		}
-	}
-	return owner, report
+	c := g.takeCensus()
+	return c.owner, c.ownersReport
 }
 
 // leaderReport returns the owner's report if, as far as this cell knows, the owner still leads.
@@ -295,7 +303,7 @@ func (g *group) step() {
 		g.saveRole()
 	case self.BootsAlone:
 		g.publishReport() // only this cell sees it
-		g.published = 0
+		g.isPublished = false
 		g.command(g.desiredAlone)
 	}
 
@@ -308,15 +316,7 @@ func (g *group) step() {
 		g.volumes.Changed(g.name)
 	}
 
-	// Timeouts decide much of the above, so a cell that has a part in the volume, or may create it, polls.
-	holdsReplica := g.local != nil || g.reports[g.self] != nil
-	mayCreate := g.blockd != nil && a.Owner == 0
-	switch {
-	case g.local != nil && !g.local.HasLeader && !g.triage.isClone(g.self):
-		g.wake(stagger / 5) // often enough to keep the campaigns of the replicas apart
-	case holdsReplica || mayCreate:
-		g.wake(stepInterval)
-	}
+	g.scheduleStep()
 }
 
 // role identifies the facts in the store that a cell needs to take a volume over.
@@ -730,12 +730,11 @@ func (g *group) publishReport() {
 		return
 	}
 
-	isRecent := g.published != 0 && g.since(g.published) < metricsInterval
-	if old != nil && isRecent && differsOnlyInMetrics(report, old) {
+	if old != nil && g.isPublished && differsOnlyInMetrics(report, old) {
 		return
 	}
 
-	g.published = g.host.Now()
+	g.isPublished = true
 	g.setReport(g.self, report)
 
 	// What only informs an operator is dropped or cut short, so that the report fits in a value.
@@ -838,7 +837,7 @@ func differsOnlyInMetrics(a, b *blockpb.Report) bool {
 // isEqual compares two messages by their encoding, which is far cheaper than the reflection of proto.Equal.
 func isEqual(a, b proto.Message) bool { return bytes.Equal(encode(a), encode(b)) }
 
-// withoutMetrics returns a copy of a report without the fields that change with every write. See metricsInterval.
+// withoutMetrics returns a copy of a report without the fields that change with every write. See reviewInterval.
 func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	report = proto.CloneOf(report)
 	report.Status.Used = min(report.Status.Used, 1)

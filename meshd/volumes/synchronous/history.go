@@ -32,7 +32,7 @@ type history struct {
 func (c *Driver) HistoryStatus(status *volumepb.HistoryStatus) {
 	if g := c.groups[status.Group]; g != nil {
 		g.history.problem = strings.ToValidUTF8(status.Problem[:min(len(status.Problem), historyProblemMax)], "")
-		c.wake(0)
+		g.wake(0)
 	}
 }
 

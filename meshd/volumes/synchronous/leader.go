@@ -64,9 +64,16 @@ func (g *group) updateLeader() {
 		g.log(controller.LevelInfo, "leading a volume", "term", g.local.Term, "reason", "a majority of its voters has elected this host")
 	}
 
+	// All was well until the event that has caused this step, however long ago the last step was.
+	l := g.lead
+	if g.wasSettled {
+		clear(l.answers)
+		l.mountsOK = now
+		l.fastAt = now
+	}
+
 	// A member that is new to this leader counts as having just answered. A cell that is no longer wanted stays known
 	// as failing until shunTime has passed.
-	l := g.lead
 	for _, m := range g.local.Members {
 		if cell := wire.CellID(m.Cell); m.Responding || l.answers[cell] == 0 {
 			l.answers[cell] = now

@@ -40,8 +40,8 @@ func (t triage) isNeeded() bool {
 	}
 
 	// The other of two replicas can take over only through a handover.
-	staysLeader := t.local.Leading && t.lead != nil && t.lead.successor() == 0
-	if staysLeader && !t.quorum().survives(t.self) {
+	leads := t.local.Leading && t.lead != nil
+	if leads && !t.quorum().survives(t.self) && t.lead.successor() == 0 {
 		return false
 	}
 

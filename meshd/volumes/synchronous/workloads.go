@@ -37,14 +37,7 @@ func (c *Driver) Volume(name string) volumes.Volume {
 }
 
 // Exists implements volumes.Volume.
-func (g *group) Exists() bool {
-	for cell := range g.reports {
-		if !g.removed[g.removalID(cell)] {
-			return true
-		}
-	}
-	return false
-}
+func (g *group) Exists() bool { return g.takeCensus().exists }
 
 // MayHaveData implements volumes.Volume.
 func (g *group) MayHaveData() bool { return g.Exists() }

@@ -46,3 +46,6 @@ func (idle) CheckLeave() error                     { return nil }
 func (idle) Dependent() string                     { return "" }
 
 func (idle) CheckSettings(string, *workload.Spec, *volumes.Demand) error { return nil }
+
+// PlacementChanged implements volumes.Driver.
+func (*Other) PlacementChanged() {}

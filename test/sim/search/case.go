@@ -31,6 +31,9 @@ type Event struct {
 	For  time.Duration // until it is undone, or 0 if it lasts
 }
 
+// seeds is the number of clusters that each layout has. They differ in their IDs, rankings and phases of timers.
+const seeds = 16
+
 const headFormat = "%s on %s with seed %d"
 
 // String returns the line that replays the case.
@@ -160,7 +163,7 @@ func newCase(random *rand.Rand, layout string, events ...Event) Case {
 		tenths := 5 << random.IntN(6)
 		events[i].Wait = time.Duration(tenths+random.IntN(tenths)) * time.Second / 10
 	}
-	return Case{Project: pick(random, projects), Layout: layout, Seed: random.Uint64N(1000), Events: events}
+	return Case{Project: pick(random, projects), Layout: layout, Seed: random.Uint64N(seeds), Events: events}
 }
 
 func pick[T any](random *rand.Rand, list []T) T { return list[random.IntN(len(list))] }

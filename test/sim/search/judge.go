@@ -73,24 +73,35 @@ const (
 // Every case must be safe, and come to rest on the right version. One or two events must also keep within their budget of
 // downtime. A single event must not split the project, and its alarms must name the cause.
 func (c Case) Run(trace func(line string)) Verdict {
-	cluster, err := newCluster(c, trace)
+	j, err := c.setUp(trace)
 	if err != nil {
-		return Verdict{Err: err}
-	}
-
-	j := &judge{cluster: cluster, events: c.Events, records: map[*service]*record{}}
-	j.watch()
-	if err := j.deploy(c.Events); err != nil {
-		return Verdict{Err: err}
-	}
-	if err := errors.Join(j.weigh(j.findProblems()).Err, j.checkTogether()); err != nil {
 		return Verdict{Err: fmt.Errorf("before the first event: %w", err)}
 	}
+	return j.play(c.Events)
+}
 
-	if len(c.Events) == 1 {
-		j.alarms = watchAlarms(cluster, c.Events[0])
+// setUp returns the judge of a cluster on which the project runs.
+func (c Case) setUp(trace func(string)) (*judge, error) {
+	cluster, err := newCluster(c, trace)
+	if err != nil {
+		return nil, err
 	}
-	for _, e := range c.Events {
+
+	j := &judge{cluster: cluster, records: map[*service]*record{}}
+	j.watch()
+	if err := j.deploy(c.Events); err != nil {
+		return nil, err
+	}
+	return j, errors.Join(j.weigh(j.findProblems()).Err, j.checkTogether())
+}
+
+func (j *judge) play(events []Event) Verdict {
+	j.events = events
+	if len(events) == 1 {
+		j.alarms = watchAlarms(j.cluster, events[0])
+	}
+
+	for _, e := range events {
 		if err := j.Run(e.Wait); err != nil {
 			return Verdict{Err: err}
 		}

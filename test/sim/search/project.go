@@ -3,7 +3,9 @@ package search
 import (
 	"embed"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 
 	"colloid.net/cli/compose"
 	"colloid.net/internal/workload"
@@ -27,37 +29,53 @@ type service struct {
 	isBroken  bool     // spec has a program that crashes on every host
 }
 
-// loadProject converts a Compose file as `colloid apply` does. Dependencies come first.
+// converted holds the result of convert for each project, which all cases share.
+var converted sync.Map
+
+// loadProject returns the services of a project for one case. Dependencies come first.
 func loadProject(project string) (services []*service, spare *service, err error) {
+	once, _ := converted.LoadOrStore(project, sync.OnceValues(func() ([]service, error) { return convert(project) }))
+	originals, err := once.(func() ([]service, error))()
+
+	for _, s := range originals {
+		s.spec = new(*s.spec)
+		s.spec.DependsOn = slices.Clone(s.spec.DependsOn)
+		if s.name == spareName {
+			spare = &s
+		} else {
+			services = append(services, &s)
+		}
+	}
+
+	return services, spare, err
+}
+
+// convert converts a Compose file as `colloid apply` does.
+func convert(project string) (services []service, err error) {
 	text, err := files.ReadFile("testdata/" + project + ".yaml")
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
 	p, err := compose.Open(compose.Options{Files: []string{"-"}, Input: text, SelfContained: true})
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
 	blocks, _, err := p.Convert(nil)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
 	for _, block := range blocks {
-		s := &service{name: strings.TrimPrefix(block.Name, project+"-"), key: block.Key(), image: block.Spec.Image, spec: block.Spec}
+		s := service{name: strings.TrimPrefix(block.Name, project+"-"), key: block.Key(), image: block.Spec.Image, spec: block.Spec}
 		if s.hasVolumes() {
 			s.spec.Replication = workload.ReplicationSync
 		}
-
-		if s.name == spareName {
-			spare = s
-		} else {
-			services = append(services, s)
-		}
+		services = append(services, s)
 	}
 
-	return services, spare, nil
+	return services, nil
 }
 
 func (s *service) hasVolumes() bool { return len(s.spec.Volumes) > 0 }
