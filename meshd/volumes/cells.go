@@ -24,6 +24,19 @@ func (c *Controller) Target(d *Demand) wire.CellID {
 	return 0
 }
 
+// Destinations returns the cells to which the orchestrator wants to move a group, best first. An unused volume has none.
+func (c *Controller) Destinations(d *Demand) []wire.CellID {
+	if d == nil {
+		return nil
+	}
+	return c.workloads.Destinations(d.Keys[0], d.slot)
+}
+
+// Accepts reports whether a cell has no objection to a group's workloads.
+func (c *Controller) Accepts(d *Demand, cell wire.CellID) bool {
+	return d == nil || c.workloads.Accepts(d.Keys[0], d.slot, cell)
+}
+
 // Candidates returns the cells that could run a group's workloads, best first. An unused volume has none.
 func (c *Controller) Candidates(d *Demand) []wire.CellID {
 	if d == nil {

@@ -55,6 +55,11 @@ type Workloads interface {
 	Workloads() iter.Seq2[string, *workload.Spec]
 	// Target returns the cell on which a replica should run, or 0.
 	Target(key string, slot uint16) wire.CellID
+	// Destinations returns the cells to which a replica should move from the owner of its volumes, best first. There are none
+	// if the replica should stay. The caller may modify the result.
+	Destinations(key string, slot uint16) []wire.CellID
+	// Accepts reports whether a cell could run a replica and its group, and has not failed to fetch their images.
+	Accepts(key string, slot uint16, cell wire.CellID) bool
 	// Candidates returns the live cells that could run a replica and its group, best first.
 	Candidates(key string, slot uint16) []wire.CellID
 	// IsPrepared reports whether a cell has the images of the local instances that use a replica's volumes.

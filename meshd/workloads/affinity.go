@@ -174,14 +174,18 @@ func (ty *tenancy) homes(lead *workloadView) []wire.CellID {
 		return nil
 	}
 
-	destination := ty.requestedOwner([]tenant{{view: lead}}, 0, residence)
-	if ty.ownership.dataCell(lead, 0) != 0 {
-		// The owner may have a reason of its own to move, such as a sick disk, or may not have announced its move yet.
-		destination = cmp.Or(ty.ownership.movingTo(lead, 0), ty.destination(lead, 0, residence))
-	}
-
+	destination := cmp.Or(ty.ownership.movingTo(lead, 0), ty.requestedOwner([]tenant{{view: lead}}, 0, residence))
 	homes := []wire.CellID{destination, residence}
 	return slices.DeleteFunc(homes, func(id wire.CellID) bool { return id == 0 || ty.cells.get(id).Presence != placement.Up })
+}
+
+// besideLead narrows the ranked cells for a member's volumes to the best, if its lead is moving there. The member thus goes along
+// when the lead turns to another cell.
+func (ty *tenancy) besideLead(view *workloadView, cells []wire.CellID) []wire.CellID {
+	if lead := ty.leadOf(view); lead != nil && len(cells) > 0 && cells[0] == ty.ownership.movingTo(lead, 0) {
+		return cells[:1]
+	}
+	return cells
 }
 
 // companyOf returns the members that should fit on one cell. That leaves out those which the operator keeps apart.
@@ -260,7 +264,7 @@ func (ty *tenancy) awaitsFirstCell(view *workloadView) bool {
 	return slices.ContainsFunc(c.members, isBeingPlaced) && len(ty.cellsOf(c)) == 0
 }
 
-// awaitsProject reports whether the reservation of a member that is down anyway should wait, so that the member starts
+// awaitsProject reports whether the reservation of a member that is lost or drained should wait, so that the member starts
 // beside its lead. Only a replica with all committed writes can win the election of a volume, so the lead's next cell is
 // not known in advance.
 func (ty *tenancy) awaitsProject(view *workloadView, l *localInstance) bool {
@@ -271,6 +275,13 @@ func (ty *tenancy) awaitsProject(view *workloadView, l *localInstance) bool {
 	lead := ty.leadOf(view)
 	if lead == nil {
 		return false
+	}
+
+	// The owner of the lead's volumes is about to announce where they go.
+	from := ty.cells.get(l.previous)
+	isLeavingWithLead := ty.ownership.dataCell(lead, 0) == l.previous && from.Presence == placement.Up && from.Emptying()
+	if isLeavingWithLead && view.group == "" && ty.ownership.movingTo(lead, 0) == 0 {
+		return !ty.elapsed(view, l.since, reserveWait)
 	}
 
 	failoverAfter := ty.ownership.failoverAfter(lead)

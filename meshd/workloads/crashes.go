@@ -37,10 +37,29 @@ func (l *localInstance) keepsExiting() bool {
 	return l.exists() && l.actual.State == reconcile.Backoff && l.actual.Restarts >= exitsMin && !hitsItsLimit
 }
 
+// noteLaunch learns from a report of runnerd whether this host can launch programs at all. It counts as unable from its failure to
+// launch a good revision until any instance becomes ready.
+func (sv *supervisor) noteLaunch(view *workloadView, l *localInstance, next *reconcile.Actual) {
+	wasLaunching := l.exists() && (l.actual.State == reconcile.Starting || l.actual.State == reconcile.Backoff)
+	hasFailed := next.Restarts > l.actual.Restarts && next.ExitCode == reconcile.ExitUnknown
+	switch {
+	case wasLaunching && next.State == reconcile.Ready:
+		sv.cannotLaunch = false
+	case wasLaunching && hasFailed && sv.views.hasBeenGood(view, l.spec):
+		sv.cannotLaunch = true
+	}
+}
+
 // blameHost marks this host as a possible cause of an instance's lasting failure, if it is one.
 func (fs *failures) blameHost(view *workloadView, l *localInstance) {
 	isMovable := view.isMovableService() && view.hasVolumes() && view.volumeDemand().IsSync()
-	if !isMovable || !l.keepsExiting() || !fs.views.hasBeenGood(view, l.spec) {
+	if !isMovable || !l.keepsExiting() {
+		return
+	}
+
+	// A new version is the likelier cause of its failure, unless the host cannot launch the good ones either.
+	isHostBroken := fs.cannotLaunch && l.actual.ExitCode == reconcile.ExitUnknown
+	if !isHostBroken && !fs.views.hasBeenGood(view, l.spec) {
 		return
 	}
 	if hasVolumes, _, _ := fs.ownership.gate(view, l.slot); !hasVolumes {
@@ -101,27 +120,22 @@ func crashesHere(slot uint16, tenants []tenant) (crashes bool) {
 	return crashes
 }
 
-// hostAfterCrashes returns the cell to which the tenants of a slot should move, because one keeps exiting here, or 0.
-// That is a replica's host that has not been tried. Once all have been, it is the host of the project.
-func (ty *tenancy) hostAfterCrashes(view *workloadView, slot uint16, tenants []tenant) wire.CellID {
+// hostsAfterCrashes returns the cells to which the tenants of a slot could move, because one keeps exiting here. Those are the
+// replicas' hosts that have not been tried. Once all have been, only the host of the project is left.
+func (ty *tenancy) hostsAfterCrashes(view *workloadView, slot uint16, tenants []tenant) []wire.CellID {
 	// The mark also tells the rest of the project that it need not go along.
 	if !ty.views.hasCrashedOn(ty.self, tenants...) || !crashesHere(slot, tenants) {
-		return 0
+		return nil
 	}
 
 	hosts := slices.DeleteFunc(ty.hostsFor(view.key, slot), func(cell wire.CellID) bool {
 		return cell == ty.self || !ty.ownership.volumes.IsInSync(view.key, slot, cell)
 	})
-	for _, cell := range hosts {
-		if !ty.views.hasCrashedOn(cell, tenants...) {
-			return cell
-		}
+	untried := slices.DeleteFunc(slices.Clone(hosts), func(cell wire.CellID) bool { return ty.views.hasCrashedOn(cell, tenants...) })
+	if home := ty.hostOfOthers(view); len(untried) == 0 && slices.Contains(hosts, home) {
+		return []wire.CellID{home}
 	}
-
-	if home := ty.hostOfOthers(view); slices.Contains(hosts, home) {
-		return home
-	}
-	return 0
+	return untried
 }
 
 // hostOfOthers returns the cell of the longest-serving member of a workload's project, apart from its own group, or 0.

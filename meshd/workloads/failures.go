@@ -31,9 +31,18 @@ const (
 // streak holds the start of an instance's current period of failure and of readiness, or 0.
 type streak struct {
 	failing, ready clock.Instant
+	paused         time.Duration // for how long it had been failing when its exits became excused
 	restarts       uint32
 	oomKills       uint32 // when the instance was last stable
 	blamesHost     bool   // see blameHost
+}
+
+// pause stops the clock of the failure. Starting it afresh would let each restart of another service postpone a move.
+func (s *streak) pause(now clock.Instant) {
+	if s.failing != 0 {
+		s.paused = now.Sub(s.failing)
+		s.failing = 0
+	}
 }
 
 // failures watches for instances that keep failing, and for outages.
@@ -91,6 +100,7 @@ func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
 	}
 
 	s.failing = 0
+	s.paused = 0
 	s.blamesHost = false
 	s.oomKills = l.actual.OOMKills
 	if fs.failedOn(view, fs.self, l.digest) && !fs.hasUnready(view, l.digest) {
@@ -133,7 +143,7 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 
 	// Another cell would lack the missing service just as much.
 	if fs.views.excusesExit(view, &l.actual) {
-		l.streak.failing = 0
+		l.streak.pause(fs.host.Now())
 		fs.wakeAt(view, fs.views.excuse(view))
 		return
 	}
@@ -150,7 +160,8 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	}
 
 	s := &l.streak
-	s.failing = cmp.Or(s.failing, fs.host.Now())
+	s.failing = cmp.Or(s.failing, fs.host.Now().Add(-s.paused))
+	s.paused = 0
 	if !fs.elapsed(view, s.failing, limit) {
 		return
 	}

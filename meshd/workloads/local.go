@@ -139,6 +139,7 @@ func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 	view := sv.views.ensure(actual.Key)
 	l := view.localOf(actual.ID.Slot, actual.ID.Digest)
 	sv.noteExit(view, l, &actual)
+	sv.noteLaunch(view, l, &actual)
 	l.setReport(actual)
 
 	// Another workload may be waiting for the volumes; see awaitsFormerUser.

@@ -36,6 +36,8 @@ type localCell struct {
 	started clock.Instant // when meshd started
 
 	goodRelease func(project string) uint32 // see SetGoodRelease; may be nil
+
+	cannotLaunch bool // see noteLaunch
 }
 
 // Orchestrator implements controller.Controller for workloads.

@@ -61,7 +61,7 @@ func (rb *rebalancer) isMoving(view *workloadView) bool {
 		}
 
 		// The volumes move first, and the plan follows them. A move that waits for max_unavailable is still in progress.
-		if view.hasVolumes() && rb.tenancy.destination(view, instance.Slot, cell) != cell {
+		if view.hasVolumes() && len(rb.tenancy.destinations(view, instance.Slot, cell)) > 0 {
 			return true
 		}
 	}

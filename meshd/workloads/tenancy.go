@@ -208,16 +208,7 @@ func (ty *tenancy) request(view *workloadView, slot uint16, tenants []tenant) *p
 		return penalty
 	}
 
-	// The destination of a move counts as the nearest cell. Its new replica makes its neighbours seem nearer than itself, so
-	// the move would otherwise keep changing its destination.
-	destination := ty.ownership.movingTo(view, slot)
-	request.Distance = func(c *placement.Cell) int {
-		if c.ID == destination {
-			return -1
-		}
-		return ty.ownership.distance(view, slot, c.ID)
-	}
-
+	request.Distance = func(c *placement.Cell) int { return ty.ownership.distance(view, slot, c.ID) }
 	request.Preference = func(c *placement.Cell) (worst int) {
 		for i := range tenants {
 			worst = max(worst, placement.LimitPreference(tenants[i].spec, c, false))
@@ -247,81 +238,95 @@ func (ty *tenancy) rankingHash(view *workloadView) uint64 {
 // Target returns the cell on which a stateful slot should run, or 0. If that is not the slot's live owner, the volumes
 // should be moved there.
 func (o *Orchestrator) Target(key string, slot uint16) wire.CellID {
-	return o.tenancy.target(key, slot)
-}
-
-func (ty *tenancy) target(key string, slot uint16) wire.CellID {
-	view := ty.views.workloads[key]
+	view := o.views.workloads[key]
 	if view == nil || view.group == "" {
 		return 0
 	}
 
-	owner := ty.ownership.dataCell(view, slot)
+	owner := o.ownership.dataCell(view, slot)
 	if owner == 0 {
-		return ty.ownership.firstCell(view, slot)
+		return o.ownership.firstCell(view, slot)
 	}
 
-	destination := ty.destination(view, slot, owner)
-	overBudget := func(member *workloadView) bool { return !ty.mayStop(member, slot, owner) }
-
-	// A move stops every member of the group. The budget does not delay a failover, because they are down already.
-	if destination != owner && ty.cells.get(owner).Live() && slices.ContainsFunc(ty.views.groups[view.group], overBudget) {
+	cells := o.Destinations(key, slot)
+	if len(cells) == 0 {
 		return owner
 	}
-
-	return destination
+	if to := o.ownership.movingTo(view, slot); slices.Contains(cells, to) && o.Accepts(key, slot, to) {
+		return to
+	}
+	return cells[0]
 }
 
-// destination returns the cell that should own a replica's volumes. That is the present owner unless there is a reason
-// and a place to move.
-func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellID) wire.CellID {
-	current, desired := ty.tenants(view, slot, false), ty.tenants(view, slot, true)
-
-	// A move that has stopped an instance goes on. That stop may have removed its very reason, such as an update that was
-	// blocked, and the instance would be started here only to be stopped again.
-	if to := ty.ownership.movingTo(view, slot); to != 0 && ty.hasStopped(view, slot, owner) {
-		if slices.Contains(ty.hostsFor(view.key, slot), to) || slices.Contains(ty.candidates(view, slot, desired), to) {
-			return to
-		}
+// Destinations returns the cells to which a replica's volumes should move now, best first, or nil if they should stay. Their
+// owner picks one, and keeps to it.
+func (o *Orchestrator) Destinations(key string, slot uint16) []wire.CellID {
+	view := o.views.workloads[key]
+	if view == nil || view.group == "" {
+		return nil
 	}
+
+	owner := o.ownership.dataCell(view, slot)
+	cells := o.tenancy.destinations(view, slot, owner)
+
+	// A move stops every member of the group. The budget does not delay a failover, because they are down already.
+	overBudget := func(member *workloadView) bool { return !o.tenancy.mayStop(member, slot, owner) }
+	if len(cells) > 0 && o.cells.get(owner).Live() && slices.ContainsFunc(o.views.groups[view.group], overBudget) {
+		return nil
+	}
+
+	return cells
+}
+
+// Accepts reports whether a cell could run a replica and its group, in their current or their desired revisions.
+func (o *Orchestrator) Accepts(key string, slot uint16, cell wire.CellID) bool {
+	view := o.views.workloads[key]
+	return view != nil && o.tenancy.accepts(view, slot, cell) && !o.views.failsToFetch(view.group, slot, cell)
+}
+
+func (ty *tenancy) accepts(view *workloadView, slot uint16, cell wire.CellID) bool {
+	c := &ty.cells.get(cell).Cell
+	if !c.Live() || c.Closed {
+		return false
+	}
+	return ty.canHost(c, slot, ty.tenants(view, slot, false)) || ty.canHost(c, slot, ty.tenants(view, slot, true))
+}
+
+// destinations returns the cells that would remove the reason why a replica's volumes should leave their owner, best first.
+func (ty *tenancy) destinations(view *workloadView, slot uint16, owner wire.CellID) []wire.CellID {
+	current, desired := ty.tenants(view, slot, false), ty.tenants(view, slot, true)
 
 	var cells []wire.CellID
 	switch ty.whyLeave(slot, owner, current, desired) {
 	case cannotStay:
-		cells = ty.hostsFor(view.key, slot)
+		cells = ty.besideLead(view, ty.hostsFor(view.key, slot))
 	case cannotUpdate:
 		cells = ty.candidates(view, slot, desired)
 	default:
-		if to := ty.optionalMove(view, slot, owner, current); to != 0 {
-			return to
-		}
-		if ty.isDoubledUp(view, slot, owner) {
-			cells = slices.DeleteFunc(ty.candidates(view, slot, current), func(id wire.CellID) bool { return !ty.isVacant(view, slot, id) })
-		}
+		cells = ty.optionalMoves(view, slot, owner, current)
 	}
 
-	if len(cells) == 0 {
-		return owner
-	}
-
-	return cells[0]
+	return slices.DeleteFunc(cells, func(cell wire.CellID) bool { return cell == owner })
 }
 
-// optionalMove returns the cell to which a replica's volumes should go although their owner could keep them, or 0.
-func (ty *tenancy) optionalMove(view *workloadView, slot uint16, owner wire.CellID, tenants []tenant) wire.CellID {
+// optionalMoves returns the cells to which a replica's volumes should go although their owner could keep them.
+func (ty *tenancy) optionalMoves(view *workloadView, slot uint16, owner wire.CellID, tenants []tenant) []wire.CellID {
 	wishes := [...]wire.CellID{
 		ty.requestedOwner(tenants, slot, owner),
-		ty.moveWithProject(view, slot, owner),
 		ty.moveWithLead(view, owner),
+		ty.moveWithProject(view, slot, owner),
 		ty.cellToJoin(view),
 	}
 	for _, to := range wishes {
 		if to != 0 && slices.Contains(ty.hostsFor(view.key, slot), to) {
-			return to
+			return []wire.CellID{to}
 		}
 	}
 
-	return ty.hostAfterCrashes(view, slot, tenants)
+	if cells := ty.hostsAfterCrashes(view, slot, tenants); len(cells) > 0 || !ty.isDoubledUp(view, slot, owner) {
+		return cells
+	}
+	return slices.DeleteFunc(ty.candidates(view, slot, tenants), func(id wire.CellID) bool { return !ty.isVacant(view, slot, id) })
 }
 
 // departure is the reason why a replica's volumes have to leave their owner.
@@ -352,20 +357,6 @@ func (ty *tenancy) whyLeave(slot uint16, owner wire.CellID, current, desired []t
 // movesForUpdate reports whether a replica leaves the owner of its volumes in order to get the desired revision.
 func (ty *tenancy) movesForUpdate(view *workloadView, slot uint16, owner wire.CellID) bool {
 	return view.isBlocked(slot) && ty.whyLeave(slot, owner, ty.tenants(view, slot, false), ty.tenants(view, slot, true)) == cannotUpdate
-}
-
-// hasStopped reports whether a member of a group has stopped on a cell, and waits there for the volumes of a slot.
-func (ty *tenancy) hasStopped(view *workloadView, slot uint16, on wire.CellID) bool {
-	for _, member := range ty.views.groups[view.group] {
-		for cell, instance := range member.instancesOf(slot) {
-			isDown := instance.State == schema.EndpointStopping || instance.State == schema.EndpointReserved
-			if cell == on && isDown && instance.Current && !instance.Finished {
-				return ty.cells.get(on).Live()
-			}
-		}
-	}
-
-	return false
 }
 
 // isDoubledUp reports whether a drain or a failover has left a replica on the cell of a lower one, and it may move again.
@@ -419,7 +410,7 @@ func (ty *tenancy) mayStop(view *workloadView, slot uint16, owner wire.CellID) b
 		home := cmp.Or(ty.ownership.dataCell(view, other.Slot), other.Cell)
 		if !ty.serves(view, other.Slot, home) {
 			down++
-		} else if other.Slot < slot && ty.destination(view, other.Slot, home) != home { // it moves first
+		} else if other.Slot < slot && len(ty.destinations(view, other.Slot, home)) > 0 { // it moves first
 			down++
 		}
 	}

@@ -258,7 +258,7 @@ var mutants = []mutant{
 	},
 	{
 		name:  "thin-owner-stays-on-full-host",
-		file:  "meshd/volumes/synchronous/leader.go",
+		file:  "meshd/volumes/synchronous/move.go",
 		edits: []edit{{"l.shouldLeaveFullDisk()", "false"}},
 		suite: suite{"meshd/volumes/synchronous", "TestAnOwnerWithoutRoomHandsOver"},
 	},
@@ -406,8 +406,8 @@ var mutants = []mutant{
 	},
 	{
 		name:  "sick-slow-owner-stays",
-		file:  "meshd/volumes/synchronous/leader.go",
-		edits: []edit{{"!hasOtherReason && !l.isFleeing", "!hasOtherReason"}},
+		file:  "meshd/volumes/synchronous/move.go",
+		edits: []edit{{"case l.shouldFlee():", "case false:"}},
 		suite: suite{"meshd/volumes/synchronous", "TestASlowOwnerHandsOver"},
 	},
 	{
@@ -551,7 +551,7 @@ var mutants = []mutant{
 	{
 		name:  "placement-retries-a-host-after-crashes",
 		file:  "meshd/workloads/crashes.go",
-		edits: []edit{{"!ty.views.hasCrashedOn(cell, tenants...)", "true"}},
+		edits: []edit{{"ty.views.hasCrashedOn(cell, tenants...)", "false"}},
 		suite: suite{"test/sim", "TestCrashes_EachHostIsTriedOnceADay"},
 	},
 	{
@@ -585,9 +585,15 @@ var mutants = []mutant{
 	},
 	{
 		name:  "placement-stop-cancels-its-move",
-		file:  "meshd/workloads/tenancy.go",
-		edits: []edit{{"ty.hasStopped(view, slot, owner)", "false"}},
-		suite: suite{"test/sim", "TestSimRandomFaults"},
+		file:  "meshd/volumes/synchronous/move.go",
+		edits: []edit{{"case l.handingOver:", "case false:"}},
+		suite: suite{"meshd/volumes/synchronous", "TestTheEndsOfAMove"},
+	},
+	{
+		name:  "placement-decides-a-move-again",
+		file:  "meshd/volumes/synchronous/move.go",
+		edits: []edit{{"return slices.Contains(l.destinations(), to)", "return false"}},
+		suite: suite{"meshd/volumes/synchronous", "TestTheEndsOfAMove"},
 	},
 	{
 		name:  "placement-restores-before-updating",

@@ -166,7 +166,7 @@ func (b *blockd) open(r *blockReplica) {
 	}
 
 	send := func(m *replica.Message) bool { return b.send(r, m) }
-	witness := witnessLink{world: w, isAlive: func() bool { return r.process == process }}
+	witness := witnessLink{world: w, node: b.node, isAlive: func() bool { return r.process == process }}
 	process, err := replica.Open(replica.Config{Files: r.files, Now: w.Now, Send: send, Background: background, Witnesses: witness})
 	if err != nil {
 		w.fail("VOLUME", "n%d cannot open %s: %w", b.node.Index, r.group, err)

@@ -94,3 +94,6 @@ func (n *Node) Serving(key string) uint64 {
 
 // StatusAlarms returns the alarms in the status of the machine's cell.
 func (n *Node) StatusAlarms() []api.Alarm { return n.status().Alarms }
+
+// ServesVolume reports whether the machine can write to a volume.
+func (n *Node) ServesVolume(group string) bool { return servesVolume(n, group) }

@@ -40,6 +40,8 @@ type host struct {
 	ClosedPort uint16
 	// CannotLaunch makes every start fail before there is a process, as on a host without room for the image.
 	CannotLaunch bool
+	// Failed, if set, is called when an instance exits with an error or cannot be launched.
+	Failed func(key string, digest uint64)
 	preparing
 	published  clusternetwork.Publication
 	connection int // counts connections between meshd and runnerd

@@ -183,6 +183,10 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 
 // ended applies the restart policy to a process that has exited. Like runnerd, it counts the restart before the backoff.
 func (h *host) ended(i *instance, code int32, pause time.Duration) {
+	if code != 0 && h.Failed != nil {
+		h.Failed(i.key, i.id.Digest)
+	}
+
 	i.exitCode = code
 	completed := code == 0 && i.runs.Restart == workload.RestartOnFailure
 	isInterrupted := code == reconcile.ExitUnknown && !i.runs.Job && h.canLaunch()

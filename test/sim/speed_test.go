@@ -1,13 +1,18 @@
 package sim
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"math"
 	"runtime"
+	"runtime/pprof"
 	"syscall"
 	"testing"
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -76,4 +81,47 @@ func cpu() time.Duration {
 		panic(err)
 	}
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// BenchmarkIdleApplications runs three cells with twenty idle applications for a minute. The simulated helpers cost more than meshd,
+// so read meshd's share from a CPU profile.
+func BenchmarkIdleApplications(b *testing.B) {
+	w := New(Options{Seed: 1, Cells: 3, Synchronous: true})
+	if err := errors.Join(w.Form(time.Minute), w.Run(5*time.Second)); err != nil {
+		b.Fatal(err)
+	}
+
+	const file = `stateful app%[1]d-db { image example.com/db:1; replication sync; volume data /data }
+		spread app%[1]d-web { image example.com/web:1 }`
+	for i := range 20 {
+		definitions, err := workload.Parse("test", fmt.Appendf(nil, file, i))
+		if err != nil {
+			b.Fatal(err)
+		}
+
+		for _, d := range definitions {
+			d.Spec.Project = fmt.Sprint("app", i)
+			value, _ := workload.Encode(d.Spec) // Parse has checked it
+			w.Node(0).Set(d.Key(), value, api.ExpectAny, nil)
+		}
+	}
+
+	if err := w.Run(time.Minute); err != nil || len(w.started) != 40 {
+		b.Fatalf("%d of 40 services have started: %v", len(w.started), err)
+	}
+	for _, n := range w.nodes {
+		for _, r := range n.blockd.replicas {
+			if r.mount != nil {
+				r.mount.written, r.mount.next = 0, math.MaxInt64 // no further writes
+			}
+		}
+	}
+
+	pprof.Do(b.Context(), pprof.Labels("phase", "idle"), func(context.Context) {
+		for b.Loop() {
+			if err := w.Run(time.Minute); err != nil {
+				b.Fatal(err)
+			}
+		}
+	})
 }

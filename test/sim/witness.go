@@ -23,7 +23,7 @@ const (
 	ticketRetired = math.MaxUint64
 )
 
-// witness is a service outside the cluster, which no partition separates from any machine. Package replica simulates witnesses
+// witness is a service outside the cluster, which partitions do not affect. Package replica simulates witnesses
 // that are slow or lose data.
 type witness struct {
 	tickets   []uint64 // by number
@@ -49,6 +49,17 @@ func (w *World) SetWitnessDown(isDown bool) {
 	w.After(delay, w.announceWitness)
 }
 
+// CutWitness makes the machine's requests to the witness time out, or ends that fault.
+func (n *Node) CutWitness(isCut bool) { n.lacksWitness = isCut }
+
+// CouldGoOnAlone reports whether each of the machine's replicas holds the casting vote, or could win it.
+func (n *Node) CouldGoOnAlone() bool {
+	return !slices.ContainsFunc(n.blockd.replicas, func(r *blockReplica) bool {
+		holdsVote := r.process != nil && r.sent.GetCastingVote().GetHeld()
+		return r.sent.GetFormatted() && !holdsVote && !n.blockd.canWinTickets(r.identity.Replica)
+	})
+}
+
 func (w *World) announceWitness() {
 	w.witness.isFailing = w.witness.isDown
 	for _, n := range w.nodes {
@@ -69,7 +80,7 @@ func (w *World) describeWitness() *blockpb.Witness {
 func (b *blockd) canWinTickets(id uint64) bool {
 	witness := &b.node.world.witness
 	i := slices.IndexFunc(b.replicas, func(r *blockReplica) bool { return r.identity.Replica == id && r.process != nil })
-	if i < 0 || witness.isDown {
+	if i < 0 || witness.isDown || b.node.lacksWitness {
 		return false
 	}
 
@@ -85,6 +96,7 @@ func (w *witness) isAvailable(t store.Ticket, id uint64) bool {
 // witnessLink implements replica.Witnesses for one process.
 type witnessLink struct {
 	world   *World
+	node    *Node
 	isAlive func() bool
 }
 
@@ -92,7 +104,7 @@ func (l witnessLink) request(serve func(*witness) error, done func(error)) {
 	w := l.world
 	w.After(witnessLatency, func() {
 		delay, err := witnessTimeout, os.ErrDeadlineExceeded
-		if !w.witness.isDown {
+		if !w.witness.isDown && !l.node.lacksWitness {
 			delay, err = witnessLatency, serve(&w.witness)
 		}
 

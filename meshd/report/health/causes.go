@@ -30,6 +30,7 @@ var causations = []causation{
 	}},
 	{api.AlarmCellDead, reducesMargin, []api.AlarmCode{api.AlarmImageCopies, api.AlarmWorkloadNoFailover}},
 	{api.AlarmDiskFull, reducesMargin, []api.AlarmCode{api.AlarmImageCopies}},
+	{api.AlarmDaemonDown, takesHostOut, []api.AlarmCode{api.AlarmWorkloadNoFailover}},
 
 	{api.AlarmVolumeCannotGrow, haveSameVolume, []api.AlarmCode{api.AlarmVolumeFull}},
 	{api.AlarmVolumeReplicaFailing, haveSameReplica, []api.AlarmCode{api.AlarmVolumeDegraded}},
@@ -53,6 +54,11 @@ func isSeenByOthers(dead, consequence *api.Alarm) bool {
 
 // reducesMargin relates the fault of any host to a warning about too few hosts. A critical alarm means that something is lost.
 func reducesMargin(_, consequence *api.Alarm) bool { return consequence.Severity != api.Critical }
+
+// takesHostOut is like reducesMargin for a daemon that is down. Only a host without runnerd can take no workload.
+func takesHostOut(daemon, consequence *api.Alarm) bool {
+	return daemon.Item == "runnerd" && reducesMargin(daemon, consequence)
+}
 
 func mayBeConsequence(code api.AlarmCode) bool {
 	return slices.ContainsFunc(causations, func(c causation) bool { return slices.Contains(c.consequences, code) })
@@ -114,7 +120,7 @@ func locate(status *api.Status, self string) {
 		case a.Cell != "" || !a.ClusterWide:
 			a.Host = cmp.Or(a.Cell, self)
 		case a.Code == api.AlarmVolumeDegraded:
-			a.Host = onlyFailedReplica(volumeOf(a))
+			a.Host = cmp.Or(a.Host, onlyFailedReplica(volumeOf(a)))
 		case a.Code == api.AlarmVolumeOwnerDown:
 			a.Host = volumeOf(a).Owner
 		case a.Code == api.AlarmWorkloadUnavailable:

@@ -25,6 +25,9 @@ const (
 	sampleInterval      = 2 * time.Second
 	intervalPerCell     = 20 * time.Millisecond
 	intervalPerWorkload = 2 * time.Millisecond
+	// Volumes cost most. Each volumesPerSecond add a second, up to volumeIntervalMax, which keeps the sum well below steadyAfter.
+	volumesPerSecond  = 10
+	volumeIntervalMax = 2 * time.Second
 	// sampleSlack is how long a sample waits for another timer to wake the cell.
 	sampleSlack = time.Second
 	// pageInterval lets the cell handle datagrams between the pages of a large status.
@@ -63,6 +66,7 @@ type sample struct {
 	next      string
 	alarms    []api.Alarm
 	workloads int
+	volumes   int
 }
 
 // New returns a controller. Register it after every controller that raises alarms.
@@ -116,7 +120,8 @@ func (c *Controller) Tick() {
 	complete := c.sample
 	c.sample = sample{}
 	cells := controller.ReachOf(c.host).Total
-	c.due = now.Add(sampleInterval + time.Duration(cells)*intervalPerCell + time.Duration(complete.workloads)*intervalPerWorkload)
+	c.due = now.Add(sampleInterval + time.Duration(cells)*intervalPerCell + time.Duration(complete.workloads)*intervalPerWorkload +
+		min(time.Duration(complete.volumes/volumesPerSecond)*time.Second, volumeIntervalMax))
 
 	// A booting cell knows its own problems, but its view of the cluster may be long out of date.
 	if c.host.Self().Booting {
@@ -139,6 +144,7 @@ func (c *Controller) samplePage() {
 	c.sample.next = page.Next
 	c.sample.alarms = append(c.sample.alarms, page.Alarms...)
 	c.sample.workloads += len(page.Workloads)
+	c.sample.volumes += len(page.Volumes)
 	c.expect(page.Protections)
 }
 

@@ -192,6 +192,8 @@ func (c *testCell) Workloads() iter.Seq2[string, *workload.Spec] {
 func (*testCell) IsReleaseGood(string) bool { return true }
 func (*testCell) Retry(string)              {}
 
+func (c *testCell) Destinations(string, uint16) []wire.CellID   { return nil }
+func (c *testCell) Accepts(string, uint16, wire.CellID) bool    { return true }
 func (c *testCell) IsPrepared(string, uint16, wire.CellID) bool { return true }
 
 func (c *testCell) Candidates(string, uint16) (cells []wire.CellID) {

@@ -229,7 +229,7 @@ func (c *Driver) publishHost() {
 	isStarting := b == nil && c.host.Helper(HelperName).Expected
 	if b != nil && b.Port == 0 && c.since(c.listed) < mountdTimeout {
 		isStarting = true
-		c.wake(mountdTimeout - c.since(c.listed))
+		c.tickAfter(mountdTimeout - c.since(c.listed))
 	}
 
 	switch {

@@ -47,8 +47,9 @@ type cell struct {
 
 	parent     *volumes.Controller
 	snapshots  volumestest.Other
-	changes    uint64 // of the spec
-	lacksImage bool   // on every other cell
+	changes    uint64      // of the spec
+	refuses    wire.CellID // the workload
+	lacksImage bool        // on every other cell
 }
 
 type admitAll struct{ controller.Authority }
@@ -87,6 +88,18 @@ func (*cell) IsReleaseGood(string) bool { return true }
 func (c *cell) Retry(string)            { c.retries++ }
 
 func (c *cell) IsPrepared(string, uint16, wire.CellID) bool { return !c.lacksImage }
+
+func (c *cell) Destinations(string, uint16) []wire.CellID {
+	switch {
+	case c.target <= 1:
+		return nil
+	case c.members[1].Closed:
+		return slices.Insert(c.Candidates(testKey, 0), 0, c.target)
+	}
+	return []wire.CellID{c.target}
+}
+
+func (c *cell) Accepts(_ string, _ uint16, id wire.CellID) bool { return id != c.refuses }
 
 func (c *cell) Candidates(string, uint16) (cells []wire.CellID) {
 	for m := range c.Members() {
@@ -156,7 +169,9 @@ func newCell(t *testing.T, cells wire.CellID) *cell {
 
 func (c *cell) Probe(id wire.CellID) { c.members[id].Answered = c.Now() }
 
+// wait tells the controller of the changes that the test has made, and lets time pass.
 func (c *cell) wait(duration time.Duration) {
+	c.parent.ClusterChanged()
 	for end := c.now.Add(duration); c.now < end; c.now = c.now.Add(100 * time.Millisecond) {
 		c.parent.Tick()
 	}
@@ -223,6 +238,21 @@ func TestANewVolumeIsNotMountedBeforeItHasThreeVoters(t *testing.T) {
 		c.c.HelperStatus(s)
 		if c.wait(time.Second); c.command.Mount != (len(voters) == 3) {
 			t.Fatalf("with the voters %v, the command is %v", voters, c.command)
+		}
+	}
+}
+
+func TestANewVolumeGivesUpWaitingForItsThirdVoterOnly(t *testing.T) {
+	for _, voters := range [][]wire.CellID{{1}, {1, 2}} {
+		c := newCell(t, 3)
+		s := c.status(1, 1, voters...)
+		s.Formatted = false
+		s.CastingVote = &blockpb.CastingVote{Protected: true}
+		c.c.HelperStatus(s)
+		c.wait(2 * thirdVoterTimeout)
+
+		if c.command.Mount != (len(voters) == 2) {
+			t.Errorf("with the voters %v, the command is %v", voters, c.command)
 		}
 	}
 }

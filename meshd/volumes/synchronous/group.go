@@ -30,6 +30,8 @@ const (
 	answerInterval = 50 * time.Millisecond
 	// retireDelay is how long a replica that was removed must have heard no leader before it is deleted.
 	retireDelay = 10 * time.Second
+	// thirdVoterTimeout is how long a new volume waits for its third replica.
+	thirdVoterTimeout = 10 * time.Second
 	// offlineDelay is how long blockd may be away before the cell reports its replicas as offline.
 	offlineDelay = 5 * time.Second
 	peersMax     = 16
@@ -474,8 +476,15 @@ func (g *group) hasEnoughVoters() bool {
 	return wanted <= 1 || (quorumOf(g.local).size() >= wanted && wasProtected)
 }
 
-// firstVoters returns the number of voters for which a new volume waits.
-func (g *group) firstVoters() int { return min(g.demand.Factor, g.countAllowing(), 3) }
+// firstVoters returns the number of voters for which a new volume waits. An older volume goes on with two of its three
+// replicas, so a new one does not wait long for the third either.
+func (g *group) firstVoters() int {
+	enough := 3
+	if g.lead != nil && g.since(g.lead.elected) >= thirdVoterTimeout {
+		enough = 2
+	}
+	return min(g.demand.Factor, g.countAllowing(), enough)
+}
 
 // localVolume returns the ID of the volume that the local replica belongs to, or 0. A damaged replica may not know it any
 // more, but this cell's last report does.

@@ -19,33 +19,23 @@ const (
 	rebuildDelay = time.Minute
 	// shunTime is how long a cell that failed counts as worse than others.
 	shunTime = 5 * time.Minute
-	// moveDelay is how long a destination must hold before the workload stops. Right after an election, the orchestrator
-	// still plans around the previous owner.
-	moveDelay = time.Second
-	// mountTimeout is how long an owner tries to mount before it lets another replica try.
-	mountTimeout = 20 * time.Second
-	// refusalTimeout replaces it on a host that refuses synchronous volumes. It lets mountd restart.
-	refusalTimeout = 3 * time.Second
 )
 
 // leader is the owner's state during one term.
 type leader struct {
 	*group
 	term     uint64
+	elected  clock.Instant
 	factor   int
 	invited  []wire.CellID                 // the cells that should have a replica
 	answers  map[wire.CellID]clock.Instant // when each cell last responded, or was first invited
 	mountsOK clock.Instant                 // when the volume was last mounted, or had no problem
 	scrub    uint64                        // see blockpb.Desired
 
-	destination wire.CellID // the cell that should own the volume instead, or 0
-	chosen      clock.Instant
-	handingOver bool          // the destination is ready, so the workload must stop
-	stopped     time.Time     // when that began
-	stopping    clock.Instant // the same on the monotonic clock
+	fastAt clock.Instant // when its disk was last no reason to leave
 
-	fastAt    clock.Instant // when its disk was last no reason to leave
-	isFleeing bool          // see watchDisk
+	move
+	stalled move // the last move that has ended for lack of progress
 }
 
 // updateLeader plans the replica set and the next owner. The plan outlasts the leadership until another cell is known to
@@ -60,7 +50,7 @@ func (g *group) updateLeader() {
 	case !g.local.Leading:
 		return
 	case g.lead == nil || g.lead.term != g.local.Term:
-		g.lead = &leader{group: g, term: g.local.Term, answers: map[wire.CellID]clock.Instant{}, mountsOK: now, fastAt: now}
+		g.lead = &leader{group: g, term: g.local.Term, elected: now, answers: map[wire.CellID]clock.Instant{}, mountsOK: now, fastAt: now}
 		g.log(controller.LevelInfo, "leading a volume", "term", g.local.Term, "reason", "a majority of its voters has elected this host")
 	}
 
@@ -84,12 +74,10 @@ func (g *group) updateLeader() {
 		return g.since(last) > shunTime && !hasCell(g.local.Members, cell) && !slices.Contains(l.invited, cell)
 	})
 
-	// During a handover, an empty Problem proves nothing: blockd forgets the problem once it is no longer asked to
-	// mount. Advancing mountsOK would then cancel a handover that cannotMount has caused.
 	// Damage to the file system is on every replica, so a move would only interrupt its repair.
 	isIncomplete := g.local.FileSystem == blockpb.FileSystem_FILE_SYSTEM_INCOMPLETE
 	needsRepair := g.local.Reserved || isIncomplete || g.local.FileSystem == blockpb.FileSystem_FILE_SYSTEM_CORRUPT
-	if g.local.Serving || needsRepair || (g.local.Problem == "" && !l.handingOver) {
+	if g.local.Serving || needsRepair || g.local.Problem == "" {
 		l.mountsOK = now
 	}
 
@@ -99,8 +87,6 @@ func (g *group) updateLeader() {
 	l.chooseReplicas()
 	l.planScrub()
 }
-
-func (g *group) isMoving() bool { return g.lead != nil && g.lead.handingOver }
 
 // failing reports whether a cell has been silent for long although it should have a replica.
 func (l *leader) failing(cell wire.CellID) bool {
@@ -119,104 +105,6 @@ func (l *leader) memberOn(cell wire.CellID) *blockpb.Member {
 		return l.local.Members[i]
 	}
 	return nil
-}
-
-// planMove chooses the destination, and begins the handover once that is a voter that has caught up and has the
-// images. A handover continues if the destination merely falls behind again.
-func (l *leader) planMove() {
-	if destination := l.chooseDestination(); destination != l.destination {
-		l.destination = destination
-		l.chosen = l.host.Now()
-		l.handingOver = false
-	}
-
-	m := l.memberOn(l.destination)
-	switch {
-	case l.destination == 0 || !m.GetVoter():
-		l.handingOver = false
-	case l.handingOver && l.isFleeing && l.isUp(m):
-		// An owner that has just been stalled by its disk has heard nobody.
-	case !m.Responding:
-		l.handingOver = false
-	case l.handingOver:
-	case m.Current && l.since(l.chosen) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination):
-		l.handingOver = true
-		l.stopped = l.host.Wall()
-		l.stopping = l.host.Now()
-		reason := "its workload has to move"
-		if l.isFleeing {
-			reason = "this host's disk is sick"
-		}
-		l.log(controller.LevelInfo, "handing a volume over", "cell", l.destination, "reason", reason)
-	}
-}
-
-// chooseDestination returns the cell that should own the volume instead of this one, or 0.
-func (l *leader) chooseDestination() wire.CellID {
-	// Until this cell has reported its election, the orchestrator's target is an heir of the previous owner. The rest of
-	// the project would follow such a destination.
-	if owner, _ := l.owner(); owner != l.self {
-		return 0
-	}
-
-	target := l.target()
-	isMisplaced := target != 0 && target != l.self
-	isFull := l.shouldLeaveFullDisk()
-	cannotMount := l.cannotMount() || isFull
-	mustLeave := l.member(l.self).Closed && l.demand == nil // with a workload, the orchestrator decides
-	hasOtherReason := isMisplaced || cannotMount || mustLeave
-	if !hasOtherReason && !l.isFleeing {
-		return 0
-	}
-
-	runner := l.host.Helper("runnerd")
-	runnerIsDown := runner.Expected && !runner.Working()
-	needsRunner := l.local.Attached && !l.isFleeing // a flight can abort the mount instead
-	if runnerIsDown && needsRunner && !l.handingOver {
-		return 0 // no handover begins, because the instances could not be stopped; one that has begun continues
-	}
-
-	choices := l.refuges()
-	if hasOtherReason {
-		choices = l.destinations(target, cannotMount)
-	}
-	if isFull {
-		choices = slices.DeleteFunc(choices, func(cell wire.CellID) bool { return l.memberOn(cell) == nil || !l.hasRoom(cell) })
-	}
-	return l.firstUsable(slices.DeleteFunc(choices, func(cell wire.CellID) bool { return cell == l.self || l.failing(cell) }))
-}
-
-// cannotMount reports whether this cell has failed to mount the volume for so long that another replica should try.
-func (l *leader) cannotMount() bool {
-	timeout := mountTimeout
-	if !l.allows(l.self) {
-		timeout = refusalTimeout
-	}
-	return l.local.Formatted && l.since(l.mountsOK) > timeout
-}
-
-// destinations returns the cells to which the volume could move, best first. target is the orchestrator's choice, or 0.
-func (l *leader) destinations(target wire.CellID, cannotMount bool) []wire.CellID {
-	couldStay := slices.Contains(l.candidates(), l.self) && !l.member(l.self).Closed && !cannotMount
-	if couldStay && l.demand != nil {
-		if !l.hasRoom(target) && l.roomOf(target) < l.roomOf(l.self)/2 {
-			return nil // the volume would soon come back
-		}
-		return []wire.CellID{target} // a rebalance, which no other cell would satisfy
-	}
-
-	// A move that has begun keeps its destination, unless that may never get the images.
-	choices := []wire.CellID{target}
-	if l.handingOver || l.volumes.IsPrepared(l.demand, l.destination) {
-		choices = []wire.CellID{l.destination, target}
-	}
-
-	if l.demand == nil {
-		// Any cell can keep an unused volume, but one that has a replica saves a full copy.
-		choices = slices.Concat(choices, l.invited, []wire.CellID{l.spare(l.invited, l.usable)})
-	}
-
-	return append(choices, l.candidates()...)
 }
 
 // updateFactor sets the number of replicas that the volume should have. An unused volume keeps its number.

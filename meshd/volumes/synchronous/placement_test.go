@@ -172,7 +172,7 @@ func TestOnlyARealChangeOfARoundTripIsPublished(t *testing.T) {
 		{80 * time.Millisecond, 80 * time.Millisecond},
 	} {
 		c.members[2].RoundTrip = step.measured
-		c.wait(remeasureInterval + time.Second)
+		c.wait(reviewInterval + time.Second)
 		if got := c.c.roundTrip(2, 1); got != step.want {
 			t.Errorf("after a measurement of %v, the round trip is %v, want %v", step.measured, got, step.want)
 		}

@@ -119,7 +119,8 @@ func (g *group) isSettled() bool {
 func (l *leader) isContent() bool {
 	isBehind := func(m *blockpb.Member) bool { return !m.Voter || !m.Responding || !m.Current }
 	isComplete := len(l.answers) == len(l.local.Members) && !slices.ContainsFunc(l.local.Members, isBehind)
-	return isComplete && l.local.Formatted && !isSick(l.local) && l.destination == 0
+	mayMoveSoon := isSick(l.local) || l.destination != 0 || l.shunned() != 0
+	return isComplete && l.local.Formatted && !mayMoveSoon
 }
 
 // audit is like step, but reports if a decision has changed.

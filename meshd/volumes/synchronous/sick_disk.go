@@ -36,28 +36,31 @@ func isUnusable(s *blockpb.Status) bool {
 	return time.Duration(s.SyncMicroseconds)*time.Microsecond >= unusableSync
 }
 
-// watchDisk decides whether the owner should leave because of its disk.
+// watchDisk notes when the owner's disk was last no slower than those of a majority.
 func (l *leader) watchDisk() {
-	if l.handingOver && l.isFleeing {
-		return // the workload has stopped, so the disk's times say nothing any more
-	}
-
-	// A very slow disk stalls the owner's replica now and then, after which no member seems current for a moment. That must
-	// not restart the wait.
 	if !l.local.Slow || !l.isMajority(l.hasBetterDisk) {
 		l.fastAt = l.host.Now()
 	}
+}
 
+// shouldFlee reports whether the owner should leave because of its disk.
+func (l *leader) shouldFlee() bool {
 	staysSlow := l.since(l.fastAt) >= slowTimeout && !l.triage.hasJustTakenOver()
 	keepsFailing := l.local.DiskFaults >= faultsMax
-	mayMove := l.demand != nil && !l.waitsForOwner() && l.isMajority(l.isBetter)
-	l.isFleeing = (staysSlow || keepsFailing) && mayMove
+	mayMove := l.demand != nil && !l.waitsForOwner()
+	return (staysSlow || keepsFailing) && mayMove && l.isMajority(l.wouldCommitFaster)
+}
+
+// wouldCommitFaster reports whether a member would speed up the commits of the next owner. One that this owner cannot reach may
+// well reach the next, but one that answers and still lags has trouble of its own.
+func (l *leader) wouldCommitFaster(m *blockpb.Member) bool {
+	return l.hasBetterDisk(m) && (m.Current || !m.Responding)
 }
 
 // isFlightOverdue reports whether a fleeing owner should abort its mount. Stopping and unmounting need the sick disk, also for
 // runnerd's own files, and can take minutes. An abort costs what the host's death would: the writes that were not synced.
 func (l *leader) isFlightOverdue() bool {
-	if !l.isFleeing || !l.handingOver || l.demand == nil {
+	if !l.isFlight || l.demand == nil {
 		return false
 	}
 
@@ -69,9 +72,6 @@ func (l *leader) isFlightOverdue() bool {
 	}
 	return l.since(l.stopping) >= time.Duration(seconds)*time.Second+unmountGrace
 }
-
-// isBetter reports whether a member could take over from a sick owner now.
-func (l *leader) isBetter(m *blockpb.Member) bool { return l.hasBetterDisk(m) && l.isCurrent(m) }
 
 // hasBetterDisk reports whether a member is a voter whose disk is clearly better than the owner's.
 func (l *leader) hasBetterDisk(m *blockpb.Member) bool {
@@ -99,15 +99,12 @@ func (t triage) hasJustTakenOver() bool {
 
 // refuges returns the cells to which an owner with a sick disk could hand over, best first.
 func (l *leader) refuges() []wire.CellID {
-	if l.handingOver {
-		return []wire.CellID{l.destination}
-	}
-	return slices.DeleteFunc(slices.Clone(l.candidates()), func(cell wire.CellID) bool { return !l.isBetter(l.memberOn(cell)) })
+	return slices.DeleteFunc(slices.Clone(l.candidates()), func(cell wire.CellID) bool { return !l.hasBetterDisk(l.memberOn(cell)) })
 }
 
 // lastFlight returns the value of blockpb.Report.Flight that follows an old report, which may be nil.
 func (t triage) lastFlight(old *blockpb.Report) *blockpb.Flight {
-	if t.isMoving() && t.lead.isFleeing {
+	if t.isMoving() && t.lead.isFlight {
 		return &blockpb.Flight{To: uint64(t.lead.destination), Time: t.lead.stopped.Unix()}
 	}
 	if flight := old.GetFlight(); flight != nil && t.host.Wall().Sub(time.Unix(flight.Time, 0)).Abs() < flightPause {
@@ -203,7 +200,8 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 	members := r.members()
 	hint := "Wait for the remaining replicas to catch up or be repaired. Their hosts are all up."
 	isDown := func(cell wire.CellID) bool { return !r.alive(cell) }
-	awaitsHost := len(members) < wanted && slices.ContainsFunc(r.allowing(), isDown)
+	missing := slices.DeleteFunc(r.allowing(), r.alive)
+	awaitsHost := len(members) < wanted && len(missing) > 0
 	if awaitsHost || slices.ContainsFunc(members, func(m *blockpb.Member) bool { return isDown(wire.CellID(m.Cell)) }) {
 		hint = "Bring the missing host back. If the cluster has a spare host, Colloid rebuilds the replica there after a minute."
 	}
@@ -217,7 +215,12 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 		hint = "If the replica does not catch up, check that host's network and disk, or drain the host."
 		return r.withCPUPressure(api.AlarmVolumeDegraded.Warning(text, hint), wire.CellID(l.Cell))
 	}
-	return api.AlarmVolumeDegraded.Warning(text, hint)
+
+	alarm := api.AlarmVolumeDegraded.Warning(text, hint)
+	if awaitsHost && len(missing) == 1 && healthy == len(members) {
+		alarm.Host = missing[0].String() // it has no replica yet, so the volume's status does not name it
+	}
+	return alarm
 }
 
 func (r reporter) describeLaggard(l *blockpb.Laggard) string {

@@ -289,15 +289,13 @@ func (g *group) hasRoom(cell wire.CellID) bool {
 
 // shouldLeaveFullDisk reports whether the owner's disk is all that limits the volume.
 func (l *leader) shouldLeaveFullDisk() bool {
-	// Unmounting ends the report of the shortage, and must not cancel the handover.
-	isShort := wire.CellID(l.local.ShortCell) == l.self || (l.destination != 0 && l.roomOf(l.self) < ampleMiB/2)
-	if !isShort {
+	if wire.CellID(l.local.ShortCell) != l.self {
 		return false
 	}
 
 	return l.isMajority(func(m *blockpb.Member) bool {
 		cell := wire.CellID(m.Cell)
-		return m.Responding && cell != l.self && l.hasRoom(cell)
+		return l.isUp(m) && cell != l.self && l.hasRoom(cell)
 	})
 }
 

@@ -102,8 +102,6 @@ func (g *group) creationObstacle() (obstacle, hint string) {
 	return "", ""
 }
 
-func (g *group) target() wire.CellID { return g.volumes.Target(g.demand) }
-
 func (g *group) candidates() []wire.CellID { return g.volumes.Candidates(g.demand) }
 
 // CheckCreation implements volumes.Driver.

@@ -44,9 +44,14 @@ type Tenant struct {
 // Holdings is what a tenant's replica has in a cell's allocation already. The zero value is nothing.
 type Holdings struct {
 	// bySlot is how the allocation counts it. After a switch to "replicas all", one replica can have several numbers.
-	bySlot map[uint16]Footprint
+	bySlot []slotFootprint
 	others Footprint // without the tenant's own record
 	beside Footprint // also without the instances that take another's place
+}
+
+type slotFootprint struct {
+	slot uint16
+	Footprint
 }
 
 // Add includes another instance of the replica.
@@ -60,13 +65,12 @@ func (h *Holdings) Add(record *schema.EndpointInstance) {
 
 // AddOwn includes the tenant's own reservation.
 func (h *Holdings) AddOwn(record *schema.EndpointInstance) {
-	if h.bySlot == nil {
-		h.bySlot = map[uint16]Footprint{}
+	i := slices.IndexFunc(h.bySlot, func(f slotFootprint) bool { return f.slot == record.Slot })
+	if i < 0 {
+		i = len(h.bySlot)
+		h.bySlot = append(h.bySlot, slotFootprint{slot: record.Slot})
 	}
-
-	footprint := h.bySlot[record.Slot]
-	footprint.Add(record)
-	h.bySlot[record.Slot] = footprint
+	h.bySlot[i].Add(record)
 }
 
 // Adds returns the amount by which the tenant would raise the cell's allocation.

@@ -56,10 +56,7 @@ func (h *host) canStart(s *service) bool {
 	return h.storesWrites() && !isBroken
 }
 
-// hasUsableDisk reports whether the host's disk lets a service do its work.
-func (h *host) hasUsableDisk(s *service) bool {
-	return !s.hasVolumes() || !h.has("full-disk", "slow-disk")
-}
+func (h *host) hasFastDisk() bool { return h.storesWrites() && !h.has("slow-disk") }
 
 func (h *host) changeLinks(change func(from, to *sim.Node), others ...*host) {
 	for _, other := range others {
@@ -137,6 +134,17 @@ func (c *cluster) service(name string) *service {
 	return nil
 }
 
+func (c *cluster) serviceByKey(key string) *service {
+	return c.services[slices.IndexFunc(c.services, func(s *service) bool { return s.key == key })]
+}
+
+// dependenciesOf returns the services that a service names in depends_on.
+func (c *cluster) dependenciesOf(s *service) []*service {
+	return slices.DeleteFunc(slices.Clone(c.services), func(other *service) bool {
+		return !slices.ContainsFunc(s.spec.DependsOn, func(d workload.Dependency) bool { return d.Name == schema.WorkloadName(other.key) })
+	})
+}
+
 func (c *cluster) host(role Role) *host    { return c.hosts[slices.Index(c.layout.roles, role)] }
 func (c *cluster) roleOf(h *host) Role     { return c.layout.roles[slices.Index(c.hosts, h)] }
 func (c *cluster) following(h *host) *host { return c.hosts[(slices.Index(c.hosts, h)+1)%len(c.hosts)] }
@@ -146,12 +154,29 @@ func (c *cluster) peersOf(h *host) []*host {
 	return slices.DeleteFunc(slices.Clone(c.hosts), func(other *host) bool { return other == h || !c.Connected(h.Node, other.Node) })
 }
 
-func (c *cluster) isInQuorum(h *host) bool { return h.storesWrites() && c.layout.hasQuorum(c, h) }
+func (c *cluster) isInQuorum(h *host) bool {
+	return h.storesWrites() && c.layout.hasQuorum(c, h, (*host).storesWrites)
+}
+
+// hasUsableDisk reports whether a host's disk lets a service do its work. A slow disk has to do if every quorum includes one.
+func (c *cluster) hasUsableDisk(h *host, s *service) bool {
+	if !s.hasVolumes() || !h.has("full-disk", "slow-disk") {
+		return true
+	}
+
+	isFaster := func(other *host) bool {
+		return other.hasFastDisk() && c.layout.hasQuorum(c, other, (*host).hasFastDisk)
+	}
+	return !h.has("full-disk") && !slices.ContainsFunc(c.hosts, isFaster)
+}
+
+// isReachable reports whether a host is on the clients' side of any partition.
+func (c *cluster) isReachable(h *host) bool { return len(c.peersOf(h)) > 0 || c.isInQuorum(h) }
 
 // serverOf returns a host on which a client could use a service, and the revision that runs there. The host may be nil.
 func (c *cluster) serverOf(s *service) (*host, uint64) {
 	for _, h := range c.hosts {
-		if revision := h.Serving(s.key); revision != 0 && h.hasUsableDisk(s) && len(c.peersOf(h)) > 0 {
+		if revision := h.Serving(s.key); revision != 0 && c.hasUsableDisk(h, s) && c.isReachable(h) {
 			return h, revision
 		}
 	}
@@ -238,6 +263,7 @@ func (c *cluster) apply(edit func(*service) (isChanged bool)) {
 			}
 
 			s.revisions = append(s.revisions, s.spec.InstanceDigest())
+			s.images = append(s.images, s.spec.Image)
 			c.After(time.Duration(i)*writeInterval, func() { c.write(h, s) })
 		}
 	})

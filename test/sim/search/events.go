@@ -62,14 +62,21 @@ var verbs = map[string]verb{
 	},
 	"outage": {
 		cost: costFault, isVisible: true,
-		begin: func(c *cluster, h *host) { h.changeLinks(c.Cut, c.hosts...) },
-		end:   func(c *cluster, h *host) { h.changeLinks(c.Mend, c.hosts...) },
+		begin: func(c *cluster, h *host) {
+			h.changeLinks(c.Cut, c.hosts...)
+			c.linkWitness(h)
+		},
+		end: func(c *cluster, h *host) {
+			h.changeLinks(c.Mend, c.hosts...)
+			c.linkWitness(h)
+		},
 	},
 	"cut-link": { // to the host with the following role
 		cost:  costFault,
 		begin: func(c *cluster, h *host) { h.changeLinks(c.Cut, c.following(h)) },
 		end:   func(c *cluster, h *host) { h.changeLinks(c.Mend, c.following(h)) },
 	},
+	"cut-witness": {cost: costFault, begin: (*cluster).linkWitness, end: (*cluster).linkWitness},
 	"kill-meshd": {
 		cost: costFault, isVisible: true,
 		begin: func(_ *cluster, h *host) { h.Kill() },
@@ -191,3 +198,5 @@ func (c *cluster) startRunnerd(h *host) {
 		h.SetRunnerd(true)
 	}
 }
+
+func (*cluster) linkWitness(h *host) { h.CutWitness(h.has("outage", "cut-witness")) }

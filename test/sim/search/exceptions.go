@@ -1,63 +1,78 @@
 package search
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
-// exception is a situation in which Colloid does not keep a promise. It excuses one service, and never a safety rule.
+// exception is a situation in which Colloid does not keep a promise. It excuses one symptom of one service, only while the judge
+// sees that situation on the hosts, and never a safety rule.
 type exception struct {
 	// limitation is the beginning of its line in docs/known-limitations.md.
 	limitation string
-	applies    func(*judge, *service, symptom) bool
+	symptom    symptom
+	applies    func(*judge, *service) bool
 }
 
 var exceptions = []exception{
-	{"A service that cannot run on its host stays there while", (*judge).isHeldBySharedVolume},
-	{"A release that meets a host which cannot run it", (*judge).isReleasedOnBadHost},
-	{"A volume leaves a slow or full disk only", (*judge).isHeldOnBadDisk},
-	{"A new synchronous volume waits", (*judge).awaitsNewVolume},
+	{"A service that cannot run on its host stays there while", down, (*judge).isHeldBySharedVolume},
+	{"A new version of a service with volumes stays", down, (*judge).isUnprovenWhereItCrashes},
+	{"A release stops if", outdated, (*judge).hasFailedOnBadHost},
 }
 
-// findException returns the limitation that explains a problem, or "".
-func (j *judge) findException(p problem) string {
+// findException returns the limitation that explains a symptom of a service, or "".
+func (j *judge) findException(s *service, seen symptom) string {
 	for _, e := range exceptions {
-		sharesFate := p.service.needsDatabase() && e.applies(j, j.service("db"), p.symptom)
-		if sharesFate || e.applies(j, p.service, p.symptom) {
+		if e.symptom == seen && e.applies(j, s) {
 			return e.limitation
+		}
+	}
+
+	if seen == down && s.needsDatabase() {
+		return j.findException(j.service("db"), down)
+	}
+	if seen == outdated {
+		for _, other := range j.dependenciesOf(s) {
+			if limitation := cmp.Or(j.findException(other, outdated), j.findException(other, down)); limitation != "" {
+				return limitation
+			}
 		}
 	}
 	return ""
 }
 
-// hasEvent reports whether the case has an event with one of the verbs.
-func (j *judge) hasEvent(verbs ...string) bool {
-	return slices.ContainsFunc(j.events, func(e Event) bool { return slices.Contains(verbs, e.Verb) })
-}
-
-func (j *judge) isHeldBySharedVolume(s *service, _ symptom) bool {
-	isShared := s.hasVolumes() && slices.ContainsFunc(j.services, func(other *service) bool {
-		return other != s && other.spec.Group == s.spec.Group
-	})
-	return isShared && j.hasEvent("crash-"+s.name)
-}
-
-// isReleasedOnBadHost lets a service end as after a bad release: on the old version, or down if it has volumes.
-func (j *judge) isReleasedOnBadHost(s *service, seen symptom) bool {
-	if !j.hasEvent("cannot-launch", "full-disk", "crash-db", "crash-web") {
-		return false
+// crashingOwner returns the host that has mounted a service's volumes, if the service crashes there. Otherwise it returns nil.
+func (j *judge) crashingOwner(s *service) *host {
+	for _, h := range j.hosts {
+		if s.hasVolumes() && h.has("crash-"+s.name) && h.ServesVolume(s.spec.VolumeGroup(s.key, 0)) {
+			return h
+		}
 	}
-
-	hasNewVersion := s.spec.Image != s.image || s == j.spare
-	return seen == outdated || (seen == down && s.hasVolumes() && hasNewVersion)
+	return nil
 }
 
-func (j *judge) isHeldOnBadDisk(s *service, _ symptom) bool {
-	faults := slices.DeleteFunc(slices.Clone(j.events), func(e Event) bool {
-		return !slices.Contains([]string{"slow-disk", "full-disk", "power-cut", "reboot", "outage", "cut-link"}, e.Verb)
+func (j *judge) isHeldBySharedVolume(s *service) bool {
+	owner := j.crashingOwner(s)
+	return owner != nil && slices.ContainsFunc(j.services, func(other *service) bool {
+		return other != s && other.spec.Group == s.spec.Group && owner.Serving(other.key) != 0
 	})
-	isElsewhere := func(e Event) bool { return e.Host != faults[0].Host || e.Verb == "cut-link" }
-	return s.hasVolumes() && j.hasEvent("slow-disk", "full-disk") && slices.ContainsFunc(faults, isElsewhere)
 }
 
-func (j *judge) awaitsNewVolume(s *service, _ symptom) bool {
-	isMissing := func(h *host) bool { return !h.storesWrites() || h.has("cut-link") }
-	return s == j.spare && j.records[s] == nil && slices.ContainsFunc(j.hosts, isMissing)
+func (j *judge) isUnprovenWhereItCrashes(s *service) bool {
+	r := j.records[s]
+	return r != nil && j.crashingOwner(s) != nil && s.images[r.lastGood] != s.spec.Image
+}
+
+// hasFailedOnBadHost reports whether the fault of a host has ended a run of the applied revision, before that was good.
+func (j *judge) hasFailedOnBadHost(s *service) bool {
+	applied := len(s.revisions) - 1
+	isGood := j.records[s] != nil && j.records[s].lastGood == applied
+	return !isGood && j.struck[s] == s.revisions[applied]
+}
+
+// noteFailure remembers that a revision has failed on a host, if that host cannot run the service.
+func (j *judge) noteFailure(h *host, key string, revision uint64) {
+	if s := j.serviceByKey(key); !h.canStart(s) && revision == s.spec.InstanceDigest() {
+		j.struck[s] = revision
+	}
 }

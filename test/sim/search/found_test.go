@@ -16,6 +16,10 @@ func TestCasesThatFoundBugs(t *testing.T) {
 		"a retired restart leaves nothing to restore":     "shop on three-hosts with seed 1: restart-web, wait 2s, bad-web, wait 40s, drain home",
 		"a retired release leaves nothing to restore":     "shop on three-hosts with seed 1: release, wait 12s, bad-web, wait 40s, power-cut home",
 		"a host without runnerd holds up another's start": "blog on three-hosts with seed 732: half-boot home, wait 7.6s, release-all",
+		"a new version stays where nothing can launch":    "blog on three-hosts with seed 15: release-db, wait 3.6s, cannot-launch home",
+		"a volume stays on a slow disk behind a cut link": "shop on three-hosts with seed 1: cut-link home, wait 1s, slow-disk home",
+		"a volume stays on a full disk behind a cut link": "shop on three-hosts with seed 1: cut-link home, wait 5s, full-disk home",
+		"a new volume waits for a dead host":              "shop on three-hosts with seed 1: power-cut next, wait 20s, add-service",
 	} {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
@@ -23,5 +27,22 @@ func TestCasesThatFoundBugs(t *testing.T) {
 				t.Errorf("-case '%s': %+v", line, v)
 			}
 		})
+	}
+}
+
+func TestADeployWhileAHostIsOffRaisesOneAlarm(t *testing.T) {
+	testenv.Full(t)
+	c := parse(t, "shop on three-hosts with seed 1: power-cut next, wait 20s, add-service, wait 1s, release")
+	j, err := c.setUp(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	alarms := watchAlarms(j.cluster, c.Events[0])
+	if err := j.play(c.Events).Err; err != nil {
+		t.Fatal(err)
+	}
+	if err := alarms.repair(); err != nil {
+		t.Fatal(err)
 	}
 }

@@ -44,6 +44,7 @@ type judge struct {
 	events  []Event
 	alarms  *alarmWatch // nil unless there is a single event
 	records map[*service]*record
+	struck  map[*service]uint64 // see noteFailure
 }
 
 // record is what the judge has seen of a service since it first served.
@@ -51,13 +52,24 @@ type record struct {
 	downtime time.Duration
 	current  time.Duration // for how long the applied revision has served
 	lastGood int           // an index of service.revisions
+
+	excused    time.Duration // the part of downtime that a known limitation explains
+	limitation string
+}
+
+func (r *record) countDowntime(limitation string) {
+	r.downtime += visitInterval
+	if limitation != "" {
+		r.excused += visitInterval
+		r.limitation = limitation
+	}
 }
 
 // problem is a broken promise about one service.
 type problem struct {
-	service *service
-	symptom symptom
-	text    string
+	service    *service
+	text       string
+	limitation string // that explains it, or ""
 }
 
 type symptom int
@@ -65,7 +77,6 @@ type symptom int
 const (
 	down symptom = iota
 	outdated
-	undrained
 )
 
 // Run plays a case and judges it. trace receives the timeline, and may be nil.
@@ -87,7 +98,7 @@ func (c Case) setUp(trace func(string)) (*judge, error) {
 		return nil, err
 	}
 
-	j := &judge{cluster: cluster, records: map[*service]*record{}}
+	j := &judge{cluster: cluster, records: map[*service]*record{}, struck: map[*service]uint64{}}
 	j.watch()
 	if err := j.deploy(c.Events); err != nil {
 		return nil, err
@@ -118,6 +129,10 @@ func (j *judge) watch() {
 		}
 	}
 	j.AddChecker(&sim.Checker{Every: visitInterval, Periodic: j.visit, Decided: j.noteDecision})
+
+	for _, h := range j.hosts {
+		h.Host().Failed = func(key string, revision uint64) { j.noteFailure(h, key, revision) }
+	}
 }
 
 func (j *judge) visit(*sim.World) error {
@@ -132,7 +147,7 @@ func (j *judge) visit(*sim.World) error {
 			continue
 		}
 		if server == nil && j.couldServe(s) {
-			r.downtime += visitInterval
+			r.countDowntime(j.findException(s, down))
 		}
 
 		applied := len(s.revisions) - 1
@@ -150,8 +165,7 @@ func (j *judge) visit(*sim.World) error {
 
 // noteDecision postpones the rest. A program that can run nowhere is rightly tried again and again.
 func (j *judge) noteDecision(_ *sim.World, _ *sim.Node, key string, _ schema.EndpointState, _ decide.Step) error {
-	s := j.services[slices.IndexFunc(j.services, func(s *service) bool { return s.key == key })]
-	if j.couldServe(s) {
+	if j.couldServe(j.serviceByKey(key)) {
 		j.expectActivity(0)
 	}
 	return nil
@@ -168,17 +182,14 @@ func (j *judge) couldServe(s *service) bool {
 	}
 
 	return slices.ContainsFunc(j.hosts, func(h *host) bool {
-		return j.isInQuorum(h) && !h.isDrained && h.canStart(s) && h.hasUsableDisk(s)
+		return j.isInQuorum(h) && !h.isDrained && h.canStart(s) && j.hasUsableDisk(h, s)
 	})
 }
 
 // couldUpdate reports whether the applied version of a service works, and so do those of its dependencies.
 func (j *judge) couldUpdate(s *service) bool {
-	holdsItUp := func(other *service) bool {
-		isOther := func(d workload.Dependency) bool { return d.Name == schema.WorkloadName(other.key) }
-		return slices.ContainsFunc(s.spec.DependsOn, isOther) && !j.couldUpdate(other)
-	}
-	return !s.isBroken && j.couldServe(s) && !slices.ContainsFunc(j.services, holdsItUp)
+	holdsItUp := func(other *service) bool { return !j.couldUpdate(other) }
+	return !s.isBroken && j.couldServe(s) && !slices.ContainsFunc(j.dependenciesOf(s), holdsItUp)
 }
 
 func (j *judge) conclude() Verdict {
@@ -211,8 +222,8 @@ func (j *judge) conclude() Verdict {
 // weigh turns problems into errors, unless they are known limitations.
 func (j *judge) weigh(problems []problem) (v Verdict) {
 	for _, p := range problems {
-		if limitation := j.findException(p); limitation != "" {
-			v.Exception = limitation
+		if p.limitation != "" {
+			v.Exception = p.limitation
 		} else {
 			v.Err = errors.Join(v.Err, errors.New(p.service.name+" "+p.text))
 		}
@@ -245,13 +256,13 @@ func (j *judge) findProblems() (problems []problem) {
 		server, revision := j.serverOf(s)
 		switch r := j.records[s]; {
 		case server == nil || r == nil:
-			problems = append(problems, problem{s, down, "stays down"})
+			problems = append(problems, problem{s, "stays down", j.findException(s, down)})
 		case !slices.Contains(s.revisions[r.lastGood:], revision):
-			problems = append(problems, problem{s, outdated, "has gone back beyond its last good version"})
+			problems = append(problems, problem{s, "has gone back beyond its last good version", ""})
 		case server.isDrained:
-			problems = append(problems, problem{s, undrained, "stays on a drained host"})
+			problems = append(problems, problem{s, "stays on a drained host", ""})
 		case j.couldUpdate(s) && revision != s.spec.InstanceDigest():
-			problems = append(problems, problem{s, outdated, "stays on an old version"})
+			problems = append(problems, problem{s, "stays on an old version", j.findException(s, outdated)})
 		}
 	}
 
@@ -275,9 +286,16 @@ func (j *judge) checkTogether() error {
 
 func (j *judge) findLongDowntimes() (problems []problem) {
 	for _, s := range j.services {
-		if r := j.records[s]; r != nil && r.downtime > j.budget(s) {
-			problems = append(problems, problem{s, down, fmt.Sprintf("was down for %v, want at most %v", r.downtime, j.budget(s))})
+		r := j.records[s]
+		if r == nil || r.downtime <= j.budget(s) {
+			continue
 		}
+
+		p := problem{service: s, text: fmt.Sprintf("was down for %v, want at most %v", r.downtime, j.budget(s))}
+		if r.downtime-r.excused <= j.budget(s) {
+			p.limitation = r.limitation
+		}
+		problems = append(problems, p)
 	}
 	return problems
 }

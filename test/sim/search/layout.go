@@ -25,8 +25,8 @@ type layout struct {
 	roles []Role
 	// events lists the events that strike hosts, as in a case.
 	events []string
-	// hasQuorum reports whether a host whose replicas work could commit writes to current data.
-	hasQuorum func(c *cluster, h *host) bool
+	// hasQuorum reports whether a host whose replicas work could commit writes to current data, with the peers that work.
+	hasQuorum func(c *cluster, h *host, works func(*host) bool) bool
 }
 
 var layouts = map[string]layout{
@@ -44,7 +44,30 @@ var layouts = map[string]layout{
 			"cannot-launch home, cannot-launch next, crash-db home, crash-db next, crash-web home",
 		},
 		// Of any two replicas, one has every acknowledged write.
-		hasQuorum: func(c *cluster, h *host) bool { return slices.ContainsFunc(c.peersOf(h), (*host).storesWrites) },
+		hasQuorum: func(c *cluster, h *host, works func(*host) bool) bool {
+			return slices.ContainsFunc(c.peersOf(h), works)
+		},
+	},
+	"two-hosts": {
+		options: sim.Options{Cells: 2, Synchronous: true, Witness: true},
+		roles:   []Role{Home, Next},
+		events: []string{
+			"drain home, drain home for 3s, drain next",
+			"reboot home for 30s, reboot next for 30s",
+			"power-cut home, power-cut home for 20s, power-cut next, power-cut next for 20s",
+			"outage home for 8s, outage home for 20s, outage home for 40s, outage next for 8s, outage next for 40s",
+			"cut-link home for 40s, cut-witness home, cut-witness next",
+			"kill-meshd home for 1s, kill-meshd next for 1s, kill-runnerd home for 5s, kill-runnerd next, half-boot home",
+			"full-disk home, full-disk next, slow-disk home, slow-disk next",
+			"cannot-launch home, cannot-launch next, crash-db home, crash-db next, crash-web home",
+		},
+		// Every commit waits for a peer that stores writes, however slowly.
+		hasQuorum: func(c *cluster, h *host, works func(*host) bool) bool {
+			if peers := c.peersOf(h); len(peers) > 0 && peers[0].storesWrites() {
+				return works(peers[0])
+			}
+			return !h.has("outage") && h.CouldGoOnAlone()
+		},
 	},
 }
 

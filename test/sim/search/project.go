@@ -26,6 +26,7 @@ type service struct {
 	image     string // in the Compose file
 	spec      *workload.Spec
 	revisions []uint64 // the instance digests that were applied, oldest first
+	images    []string // of those revisions
 	isBroken  bool     // spec has a program that crashes on every host
 }
 

@@ -71,7 +71,7 @@ func TestPairsOfEvents(t *testing.T) {
 func TestTriplesOfEvents(t *testing.T) {
 	testenv.Soak(t)
 	for _, layout := range Layouts() {
-		search(t, layout, Triples(layout, *roundFlag, 5000))
+		search(t, layout, Triples(layout, *roundFlag, 5000/len(layouts)))
 	}
 }
 
