@@ -100,7 +100,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 
 	// A damaged replica is set aside and rebuilt.
 	damaged := f.others()[0]
-	f.must(damaged.Kill(), os.WriteFile(replicaPath(damaged, "db-0/checkpoint"), nil, 0o600))
+	f.must(damaged.Kill(), os.WriteFile(replicaPath(damaged, "db-0/log"), nil, 0o600))
 	f.served(f.Running(), "degraded")
 	f.must(damaged.Start(t.Context()))
 	f.served(f.Running(), "ok")

@@ -145,7 +145,7 @@ func TestSyncVolumeIsRescuedFromDamagedReplicas(t *testing.T) {
 	}
 
 	for _, cell := range f.Cells {
-		f.must(os.Rename(replicaPath(cell, "db-0/checkpoint"), filepath.Join(cell.Directory, "checkpoint")))
+		f.must(shellIn(replicaPath(cell, "db-0"), "rm checkpoint checkpoint-copy"))
 	}
 	for _, cell := range f.Cells {
 		_, err := cell.KillProgram("blockd")

@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -150,12 +151,17 @@ func disableCopyOnWrite(directory string) {
 // replicaFiles are the open files of a replica.
 type replicaFiles struct {
 	log, image, checksums, extents, checkpoint file
+	checkpointCopy, logEnd                     file
 	history, historyChecksums                  file // empty unless the volume has an undo log
 }
 
 func (f *replicaFiles) store() store.Files {
 	checksums := joinedFile{f.checksums, f.historyChecksums, store.ChecksumBytes(dataSizeMax)}
-	return store.Files{Log: f.log, Image: f.wholeImage(), Checksums: checksums, Extents: f.extents, Checkpoint: f.checkpoint,
+
+	// The log cannot be read without a checkpoint, so the loss of one file must not take both slots.
+	checkpoint := joinedFile{f.checkpoint, f.checkpointCopy, store.SlotSize}
+	return store.Files{Log: f.log, Image: f.wholeImage(), Checksums: checksums, Extents: f.extents, Checkpoint: checkpoint,
+		LogEnd:   f.logEnd,
 		Probe:    f.probe,
 		PageSize: int64(os.Getpagesize())}
 }
@@ -169,7 +175,8 @@ const (
 )
 
 func (f *replicaFiles) byName() map[string]*file {
-	return map[string]*file{"log": &f.log, "image": &f.image, "checksums": &f.checksums, "extents": &f.extents, "checkpoint": &f.checkpoint,
+	return map[string]*file{"log": &f.log, "image": &f.image, "checksums": &f.checksums, "extents": &f.extents,
+		"checkpoint": &f.checkpoint, "checkpoint-copy": &f.checkpointCopy, "log-end": &f.logEnd,
 		fileHistory: &f.history, fileHistoryChecksums: &f.historyChecksums}
 }
 
@@ -220,11 +227,15 @@ func openFiles(directory string, flags int) (*replicaFiles, error) {
 	return f, nil
 }
 
-// openFile creates a missing file of the history. If the volume has used that file, its sectors then fail verification and are repaired.
+// essentialFiles are those without which a replica is damaged.
+var essentialFiles = []string{"log", "image", "checksums", "extents"}
+
+// openFile creates a missing file that is not essential. If the volume has used a file of the history, its sectors then fail
+// verification and are repaired.
 func openFile(directory, name string, flags int) (*os.File, error) {
 	path := filepath.Join(directory, name)
 	opened, err := os.OpenFile(path, flags, 0o600)
-	if !errors.Is(err, os.ErrNotExist) || (name != fileHistory && name != fileHistoryChecksums) {
+	if !errors.Is(err, os.ErrNotExist) || slices.Contains(essentialFiles, name) {
 		return opened, err
 	}
 

@@ -205,6 +205,45 @@ func TestSnapshotsGiveWayToWrites(t *testing.T) {
 	}
 }
 
+// The image is synced only by a checkpoint, and the log cannot be read without one. After a power cut, the image alone can
+// therefore have any part of the latest writes, such as half of a rollback.
+func TestALoneReplicaSurvivesTheLossOfACheckpointFile(t *testing.T) {
+	for _, name := range []string{"checkpoint", "checkpoint-copy"} {
+		o := newSoleOwner(t)
+		o.fill("ab")
+		id := o.take()
+		o.fill("xy")
+		mustSucceed(t, o.detach().RollBack(id, withUndo))
+		o.await("the image", o.volume.replica.Rest.IsPossible)
+		o.stop()
+
+		files, err := openFiles(o.directory, os.O_RDWR)
+		mustSucceed(t, err)
+		mustSucceed(t, files.image.Write(bytes.Repeat([]byte("y"), extentSize), extentSize))
+		files.close()
+		mustSucceed(t, os.Remove(filepath.Join(o.directory, name)))
+
+		o.start(3)
+		o.expect(o.Read, "ab")
+	}
+}
+
+func TestALoneReplicaNoticesAnErasedLog(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("ab")
+	o.await("the image", o.volume.replica.Rest.IsPossible)
+	o.stop()
+
+	files, err := openFiles(o.directory, os.O_RDWR)
+	mustSucceed(t, err)
+	defer files.close()
+
+	mustSucceed(t, files.log.Zero(0, logSize))
+	if _, err := store.Inspect(files.store()); !errors.Is(err, store.ErrDamaged) {
+		t.Errorf("got %v, want a damaged replica", err)
+	}
+}
+
 func TestARescueWithoutACheckpointFindsTheHistory(t *testing.T) {
 	o := newSoleOwner(t)
 	o.fill("ab")
@@ -217,7 +256,7 @@ func TestARescueWithoutACheckpointFindsTheHistory(t *testing.T) {
 	mustSucceed(t, err)
 	guess := files.guess()
 	guess.Size = 8 * extentSize // there is no ext4
-	mustSucceed(t, errors.Join(files.checkpoint.Truncate(0), files.log.Truncate(0)))
+	mustSucceed(t, errors.Join(files.checkpoint.Truncate(0), files.checkpointCopy.Truncate(0), files.log.Truncate(0)))
 	mustSucceed(t, replica.Rescue(files.store(), guess, store.Member{Replica: 2, Voter: true}, 1))
 	files.close()
 

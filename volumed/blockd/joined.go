@@ -6,26 +6,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// joinedFile presents the files of a device's data and of its history as one store.File. A single sparse file would appear to be
-// terabytes long to the tools that back up a host.
+// joinedFile presents two files as one store.File, such as those of a device's data and of its history. A single sparse file for
+// those would appear to be terabytes long to the tools that back up a host.
 type joinedFile struct {
-	data, history file
-	boundary      int64 // the offset at which the history's file starts
+	first, second file
+	boundary      int64 // the offset at which the second file starts
 }
 
 // each calls do for the parts of a range, with the offsets in their own files.
 func (j joinedFile) each(offset, length int64, do func(f file, offset, length int64) error) error {
-	inData := min(length, max(0, j.boundary-offset))
-	if inData > 0 {
-		if err := do(j.data, offset, inData); err != nil {
+	inFirst := min(length, max(0, j.boundary-offset))
+	if inFirst > 0 {
+		if err := do(j.first, offset, inFirst); err != nil {
 			return err
 		}
 	}
 
-	if inData == length {
+	if inFirst == length {
 		return nil
 	}
-	return do(j.history, offset+inData-j.boundary, length-inData)
+	return do(j.second, offset+inFirst-j.boundary, length-inFirst)
 }
 
 func (j joinedFile) transfer(p []byte, offset int64, do func(f file, p []byte, offset int64) error) error {
@@ -53,23 +53,23 @@ func (j joinedFile) Punch(offset, length int64) error { return j.each(offset, le
 func (j joinedFile) Evict(offset, length int64)       { j.hint(offset, length, file.Evict) }
 func (j joinedFile) Load(offset, length int64)        { j.hint(offset, length, file.Load) }
 
-// Sync skips an unused history, because even the sync of an empty file flushes the disk.
+// Sync skips an unused second file, because even the sync of an empty file flushes the disk.
 func (j joinedFile) Sync() error {
-	if err := j.data.Sync(); err != nil || j.history.isEmpty() {
+	if err := j.first.Sync(); err != nil || j.second.isEmpty() {
 		return err
 	}
-	return j.history.Sync()
+	return j.second.Sync()
 }
 
 // SkipHoles returns the first offset, at or after the given one, that may hold other bytes than zeros, or -1.
 func (j joinedFile) SkipHoles(offset int64) int64 {
 	if offset < j.boundary {
-		if next := j.data.skipHoles(offset); next >= 0 && next < j.boundary {
+		if next := j.first.skipHoles(offset); next >= 0 && next < j.boundary {
 			return next
 		}
 	}
 
-	next := j.history.skipHoles(max(0, offset-j.boundary))
+	next := j.second.skipHoles(max(0, offset-j.boundary))
 	if next < 0 {
 		return -1
 	}

@@ -72,6 +72,7 @@ func (s *Store) replayAcrossGaps(loss *Loss) error {
 		// The records after one that a power cut has torn were never acknowledged, and would not form a prefix of the writes.
 		wasSynced := slices.ContainsFunc(later, func(h header) bool { return h.Synced > log.head })
 		if !isBroken && !wasSynced {
+			loss.End = s.endsEarly()
 			return nil
 		}
 

@@ -56,6 +56,7 @@ type Files struct {
 	Checksums  File // for each sector of the image, a CRC-32C
 	Extents    File // for each extent of the image, the index of the last entry that changed it
 	Checkpoint File // two slots with the same content, which are written in turn
+	LogEnd     File // optional: a position that the log has reached; see markEnd
 
 	// Probe returns nil if the disk, and not only a cache, can still read something. That tells a bad sector from an outage.
 	// Without it, every read error counts as an outage.
@@ -200,7 +201,8 @@ type checkpoint struct {
 	Session      uint32 // counts the times that the store was opened
 }
 
-const slotSize = 4096
+// SlotSize is the length of each of the two slots of Files.Checkpoint.
+const SlotSize = 4096
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -271,6 +273,9 @@ func Inspect(files Files) (*Store, error) {
 		if err := s.log.replay(s.restore); err != nil {
 			return err
 		}
+		if s.endsEarly() {
+			return fmt.Errorf("%w: its log ends before records that had been synced", ErrDamaged)
+		}
 		return s.log.checkEnd()
 	})
 }
@@ -316,7 +321,10 @@ func (s *Store) SyncLog() error { return syncFile(s.files.Log) }
 func (s *Store) Head() int64 { return s.log.head }
 
 // Synced records that a SyncLog has succeeded which began when Head returned position.
-func (s *Store) Synced(position int64) { s.log.synced = position }
+func (s *Store) Synced(position int64) {
+	s.log.synced = position
+	s.markEnd(position)
+}
 
 // write fills both slots, the older one first. A power cut can then tear only one, and damage to one never brings back
 // a checkpoint whose part of the log has been reused.
@@ -338,14 +346,14 @@ func (c *checkpoint) writeSlot(file File) error {
 		return fmt.Errorf("encode the checkpoint: %w", err)
 	}
 
-	slot := make([]byte, slotSize)
+	slot := make([]byte, SlotSize)
 	if copy(slot[8:], text) < len(text) {
 		return errors.New("write checkpoint: the volume has too many members")
 	}
 
 	binary.LittleEndian.PutUint32(slot[4:], uint32(len(text)))
 	binary.LittleEndian.PutUint32(slot, crc32.Checksum(slot[4:], castagnoli))
-	if err := file.Write(slot, int64(c.Number%2)*slotSize); err != nil {
+	if err := file.Write(slot, int64(c.Number%2)*SlotSize); err != nil {
 		return fmt.Errorf("write checkpoint: %w", err)
 	}
 
@@ -353,12 +361,12 @@ func (c *checkpoint) writeSlot(file File) error {
 }
 
 func readCheckpoint(files Files) (newest checkpoint, err error) {
-	slots := make([]byte, 2*slotSize)
+	slots := make([]byte, 2*SlotSize)
 	if err := files.tolerant(files.Checkpoint).Read(slots, 0); err != nil {
 		return newest, fmt.Errorf("read checkpoint: %w", err)
 	}
 
-	for slot := range slices.Chunk(slots, slotSize) {
+	for slot := range slices.Chunk(slots, SlotSize) {
 		if c, ok := decodeCheckpoint(slot); ok && c.Number > newest.Number {
 			newest = c
 		}
@@ -372,11 +380,11 @@ func readCheckpoint(files Files) (newest checkpoint, err error) {
 }
 
 func decodeCheckpoint(slot []byte) (c checkpoint, ok bool) {
-	if len(slot) != slotSize || binary.LittleEndian.Uint32(slot) != crc32.Checksum(slot[4:], castagnoli) {
+	if len(slot) != SlotSize || binary.LittleEndian.Uint32(slot) != crc32.Checksum(slot[4:], castagnoli) {
 		return c, false
 	}
 	length := binary.LittleEndian.Uint32(slot[4:])
-	if length > slotSize-8 || json.Unmarshal(slot[8:8+length], &c) != nil {
+	if length > SlotSize-8 || json.Unmarshal(slot[8:8+length], &c) != nil {
 		return c, false
 	}
 	return c, c.LogSize > 0 && c.ExtentSize > 0
