@@ -24,8 +24,18 @@ func (c *Cell) Command(now clock.Instant, request Request, reply func(Response))
 	c.processChanges()
 }
 
+// changeRequests are those with which an operator's change of the cluster begins.
+var changeRequests = []api.Code{
+	api.CodeDigestKey, api.CodeEnvironment, api.CodeValidate, api.CodeSet, api.CodeResolve, api.CodeDelete, api.CodeSignedWrite,
+	api.CodeStatement, api.CodeRecordRelease, api.CodeForget, api.CodeDrain,
+}
+
 // command serves the cell's own requests, and offers all others to the controllers.
 func (c *Cell) command(request Request, reply func(Response)) {
+	if slices.Contains(changeRequests, request.Code) {
+		c.lifecycle.YieldToOperator()
+	}
+
 	switch request.Code {
 	case api.CodeHello:
 		reply(document(c.Hello()))
@@ -47,11 +57,7 @@ func (c *Cell) command(request Request, reply func(Response)) {
 	case api.CodeForget:
 		c.forget(request.Payload, reply)
 	case api.CodeCatchUp:
-		if c.lifecycle.Phase() == Booting {
-			reply(controller.Syncing())
-			return
-		}
-		c.catchUps.begin(c.now, c.config.Random, reply)
+		c.catchUp(reply)
 	case api.CodePeers:
 		reply(document(api.PeerList{Peers: c.overview(0).Cells}))
 	case api.CodeAcceptLoss:
@@ -63,6 +69,17 @@ func (c *Cell) command(request Request, reply func(Response)) {
 			return
 		}
 		reply(failure(api.ErrorInvalid, fmt.Sprintf("command 0x%02x is not known to this version", uint8(request.Code))))
+	}
+}
+
+func (c *Cell) catchUp(reply func(Response)) {
+	switch {
+	case c.lifecycle.IsLastOfTwo():
+		reply(document(api.CatchUp{Peers: 1, Living: 1}))
+	case c.lifecycle.Phase() == Booting:
+		reply(controller.Syncing())
+	default:
+		c.catchUps.begin(c.now, c.config.Random, reply)
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 //	bootstrap                             -> authoritative at once
 //	snapshot or join                      -> authoritative after one anti-entropy session
 //	snapshot, no peer responds for 5 min  -> authoritative
+//	snapshot, the only peer is silent     -> authoritative once an operator makes a change
 //
 // A session with a peer that is also booting is not enough: after a power cut, both may have lost writes that a third
 // cell still has. In that case every known peer must respond, or the settle time must pass.
@@ -97,6 +98,17 @@ func (l *Lifecycle) mayActAlone() bool {
 // BootsAlone returns controller.Self.BootsAlone.
 func (l *Lifecycle) BootsAlone() bool {
 	return l.phase == Booting && l.host.Now().Sub(l.boot.since) >= bootServeAfter && l.mayActAlone()
+}
+
+// IsLastOfTwo reports whether the cell boots alone, and waits for only one other cell.
+func (l *Lifecycle) IsLastOfTwo() bool { return l.BootsAlone() && l.members.Len() == 1 }
+
+// YieldToOperator ends the boot of a cell for which IsLastOfTwo is true. Two cells are meant to work with either of them down, and
+// the operator has been warned that the other does not answer.
+func (l *Lifecycle) YieldToOperator() {
+	if l.IsLastOfTwo() {
+		l.becomeAuthoritative("an operator is making a change, and the only other cell does not respond; using the local snapshot")
+	}
 }
 
 // SavedPeer reports whether the latest boot began with a contact of the cell.
@@ -337,7 +349,10 @@ func (l *Lifecycle) Synced(peer wire.CellID, peerAuthoritative bool) {
 func (l *Lifecycle) BootAlarm(add func(api.Alarm)) {
 	if waited := l.host.Now().Sub(l.boot.since); l.phase == Booting && l.boot.together == 0 && waited >= bootSilenceShown {
 		hint := "Check the network and the other hosts. Also check that this host is not a clone of a host that still runs."
-		if l.mayActAlone() {
+		if l.IsLastOfTwo() {
+			hint = "Check the other host and the network. Snapshots, backups and notifications resume with your next deploy, or " +
+				bootAloneAfter.String() + " after the boot."
+		} else if l.mayActAlone() {
 			hint += " This host continues alone after " + bootAloneAfter.String() + "."
 		} else if l.boot.hadSnapshot && !l.boot.joined && !l.pendingJoin.neverSynced(l.members) {
 			hint = "This host has a new identity, which the cluster has not admitted. To join again, run `colloid connect HOST#TOKEN`."
