@@ -199,7 +199,7 @@ func TestACloneOfAHostChangesNothing(t *testing.T) {
 	})
 }
 
-// The steps are those of docs/reference/sync-volumes.md.
+// The steps are those of docs/reference/volumes.md.
 func TestAllHostsAreRestoredFromImages(t *testing.T) {
 	m := startMaintained(t, 3)
 	m.owner("first")

@@ -28,7 +28,7 @@ func TestGuideChangesTheKindOfAVolume(t *testing.T) {
 	}
 
 	f := startThreeHosts(t)
-	guide, err := os.ReadFile("../../docs/guides/sync-volumes.md")
+	guide, err := os.ReadFile("../../docs/reference/snapshot-volumes.md")
 	f.check(err)
 	_, recipe, _ := strings.Cut(string(guide), "## Change the kind")
 	recipe, _, _ = strings.Cut(recipe, "\n## ")

@@ -290,7 +290,7 @@ func TestNewReplicaReportsItsHeadBeforeItCopiesHistory(t *testing.T) {
 // content of idle files, and status must warn when listing them takes too long.
 func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
 	testenv.Full(t)
-	guide, err := os.ReadFile("../../docs/guides/volumes.md")
+	guide, err := os.ReadFile("../../docs/reference/snapshot-volumes.md")
 	limit := regexp.MustCompile(`stay below about (\d+),000 files`).FindSubmatch(guide)
 	if limit == nil {
 		t.Fatalf("the guide gives no limit: %v", err)
