@@ -25,16 +25,17 @@ import (
 const pollTimeout = 2 * time.Second
 
 type stateView struct {
-	Version   uint64             `json:"version"`
-	Now       int64              `json:"now"`  // Unix milliseconds; the browser's clock may be wrong
-	Time      int64              `json:"time"` // when Status was read
-	Problem   string             `json:"problem,omitempty"`
-	ReadOnly  string             `json:"read_only,omitempty"` // the reason
-	Status    *api.Status        `json:"status"`
-	Projects  []projects.Project `json:"projects"`
-	Events    []api.Event        `json:"events"`
-	Usage     []feed.Usage       `json:"usage"`
-	Conflicts []conflictView     `json:"conflicts"`
+	Version    uint64                `json:"version"`
+	Now        int64                 `json:"now"`  // Unix milliseconds; the browser's clock may be wrong
+	Time       int64                 `json:"time"` // when Status was read
+	Problem    string                `json:"problem,omitempty"`
+	ReadOnly   string                `json:"read_only,omitempty"` // the reason
+	Status     *api.Status           `json:"status"`
+	Projects   []projects.Project    `json:"projects"`
+	Redundancy []projects.Redundancy `json:"redundancy"`
+	Events     []api.Event           `json:"events"`
+	Usage      []feed.Usage          `json:"usage"`
+	Conflicts  []conflictView        `json:"conflicts"`
 }
 
 type conflictView struct {
@@ -75,6 +76,7 @@ func (s *server) state(w http.ResponseWriter, r *http.Request) {
 	}
 	if snapshot.Status != nil {
 		view.ReadOnly = s.readOnly(snapshot)
+		view.Redundancy = projects.RedundancyOf(snapshot.Status)
 		view.Projects = projects.List(snapshot.Status)
 		for _, c := range snapshot.Status.Conflicts {
 			view.Conflicts = append(view.Conflicts, conflictView{c.Key, c.Digest, valueViews(c.Key, c.Values, false)})

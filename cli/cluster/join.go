@@ -116,6 +116,9 @@ func (c connection) connect(ctx context.Context, s *client.Session) error {
 		err := s.Call(api.CodeConnect, append([]byte{c.mode}, c.target.String()...), &reply)
 		if err == nil {
 			c.a.Data("joined cluster %s, %s", output.Printable(reply.Cluster), output.Counted(reply.Members, "member"))
+			if reply.Members == 2 {
+				warnOfDistance(ctx, s)
+			}
 			return true, nil
 		}
 

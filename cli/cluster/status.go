@@ -32,7 +32,8 @@ func StatusCommand(a *client.App) *cobra.Command {
 		Use:   "status [WORKLOAD|PROJECT]",
 		Short: "Show projects, alarms, hosts and workloads",
 		Long: `Shows the state of the cluster, and exits with status 3 if something needs your attention. The output begins with a
-line for each project: its URL, state, host, latest release and the age of its last backup.
+line for each project: its URL, state, host, latest release and the age of its last backup. DATA says how many
+complete copies the volumes have, what a dead host would cost, and the next step to lower that cost.
 
 Name a project to see its alarms, services, volumes and recent outages. Name a workload to see its alarms,
 instances, volumes and recent events.
@@ -168,6 +169,10 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 
 	switch {
 	case len(v.names) == 0:
+		if redundancy := projects.RedundancyOf(status); len(redundancy) > 0 {
+			PrintRedundancy(w, redundancy...)
+			fmt.Fprintln(w)
+		}
 		printSelf(w, status.Cell, v.verbose)
 		return printCluster(w, status)
 	case len(list) == 1:
@@ -208,6 +213,8 @@ func verdict(status *api.Status) string {
 		return "PENDING: this host is catching up with its cluster"
 	case pending > 0:
 		return "PENDING: " + output.Counted(pending, "workload") + " not ready yet"
+	case hasUnprotectedData(status):
+		return "UNPROTECTED: all services work, but some data has neither a second copy nor a backup"
 	}
 	return "OK: nothing needs attention"
 }

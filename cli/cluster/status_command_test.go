@@ -237,3 +237,51 @@ OK: nothing needs attention
 		t.Errorf("the only service of a project has no details:\n%s", got)
 	}
 }
+
+func TestStatusSaysWhatADeadHostWouldCost(t *testing.T) {
+	d := clitest.New(t)
+	replica := api.VolumeReplica{Cell: clitest.LocalCell, Member: true, Voter: true, Current: true, HasData: true}
+	d.Status = &api.Status{
+		Cells:   []api.CellInfo{{ID: clitest.LocalCell, State: api.MemberAlive}},
+		Volumes: []api.VolumeStatus{{Name: "db-0", Replication: api.ReplicationSync, State: "ok", Replicas: []api.VolumeReplica{replica}}},
+	}
+
+	for _, want := range [][2]string{{"UNPROTECTED", "the data is lost"}, {"OK", "you restore a backup"}} {
+		if r := d.Run("", "status"); r.Exit != 0 || !strings.HasPrefix(r.Output, want[0]) || !strings.Contains(r.Output, want[1]) {
+			t.Errorf("got %+v, want %q", r, want)
+		}
+		d.Status.Volumes[0].LastBackup = time.Now()
+	}
+}
+
+func TestATakeoverSkipsReplicasThatAreNotSound(t *testing.T) {
+	const dead = "00000000000000b2"
+	d := clitest.New(t)
+	d.Status = &api.Status{Cells: []api.CellInfo{{ID: dead, Hostname: "two", State: api.MemberDead}}}
+	add := func(name string, survivor api.VolumeReplica) {
+		survivor.Cell, survivor.Reachable, survivor.HasData, survivor.Head.Number = clitest.LocalCell, true, true, 1
+		d.Status.Volumes = append(d.Status.Volumes, api.VolumeStatus{
+			Name: name, Replication: api.ReplicationSync, State: api.VolumeUnavailable, Owner: dead, Factor: 2,
+			Replicas: []api.VolumeReplica{survivor, {Cell: dead, Member: true}}, LastBackup: time.Unix(0, 0),
+		})
+	}
+
+	add("mixed-0", api.VolumeReplica{Mixed: true})
+	add("damaged-0", api.VolumeReplica{Damaged: true})
+	add("stale-0", api.VolumeReplica{Stale: true})
+	add("refused-0", api.VolumeReplica{Denial: api.DenialTaken})
+	r := d.Run("", "volumes", "promote", "--from", "two", "--yes")
+	if r.Exit != 3 || strings.Count(r.Errors, "was skipped") != 4 || strings.Count(r.Errors, "1970-01-01") != 4 {
+		t.Errorf("got %+v, want four skipped volumes with their backups", r)
+	}
+
+	add("a-0", api.VolumeReplica{})
+	add("b-0", api.VolumeReplica{})
+	r = d.Run("n\n", "volumes", "promote", "--from", "two")
+	if strings.Count(r.Errors, "will own") != 2 || strings.Count(r.Errors, "Continue?") != 1 {
+		t.Errorf("got %+v, want one question about two volumes", r)
+	}
+
+	d.Status.Volumes[0].Replicas[1].Reachable = true
+	d.Run("", "volumes", "promote", "--from", "two", "--yes").ExpectError(t, 1, "has not been declared dead")
+}

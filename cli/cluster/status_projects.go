@@ -116,8 +116,17 @@ func printProjectVolumes(w io.Writer, status *api.Status, list []api.VolumeStatu
 		host := output.OrDash(client.CellName(status, v.Owner))
 		t.Row(v.Name, string(v.State), host, volumes.Size(v.Bytes), replication, backupAge(v.LastBackup))
 	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
 
-	return t.Flush()
+	own := *status
+	own.Volumes = list
+	if redundancy := projects.RedundancyOf(&own); len(redundancy) > 0 {
+		fmt.Fprintln(w)
+		PrintRedundancy(w, redundancy...)
+	}
+	return nil
 }
 
 // printOutages prints the latest outages, newest first. Only routes have outages, so a project without any gets no section.

@@ -91,18 +91,19 @@ func InitCommand(a *client.App) *cobra.Command {
 	var name string
 	w := withheld{}
 	command := &cobra.Command{
-		Use:   "init [USER@]HOST[:PORT]",
-		Short: "Set up the first host of a cluster over SSH",
-		Long: `Installs Colloid on a host, and creates a cluster with that host as its only member. The cluster becomes the current
-context, so later commands act on it. Add more hosts with "colloid cells add".
+		Use:   "init [USER@]HOST[:PORT]...",
+		Short: "Set up a new cluster over SSH",
+		Long: `Installs Colloid on one or more hosts, and joins them into a new cluster. The cluster becomes the current context, so
+later commands act on it. You can add more hosts at any time with "colloid cells add".
 
 The cluster accepts only signed changes. The command creates the signing keys on your machine, and they stay there.
 It also writes the cluster file, colloid.cluster or NAME.cluster, to the working directory. That file lists the
 hosts and their settings, so keep it in version control.
 
 ` + setupHelp,
-		Example: "  colloid init root@host1\n  colloid init admin@host1 --name staging --packages dist --no-ingress",
-		Args:    cobra.ExactArgs(1),
+		Example: "  colloid init root@host1\n  colloid init root@host1 root@host2\n" +
+			"  colloid init admin@host1 --name staging --packages dist --no-ingress",
+		Args: cobra.MinimumNArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			destinations, err := client.Destinations(arguments)
 			if err != nil {
@@ -118,14 +119,13 @@ hosts and their settings, so keep it in version control.
 			if err != nil {
 				return err
 			}
-			if err := c.applyFor(command.Context(), destinations); err != nil || o.dryRun {
+			if err := c.addCells(command.Context(), destinations, w); err != nil || o.dryRun {
 				return err
 			}
 
-			a.Data("%s is ready. The current context is now %s.\n"+
+			a.Data("The cluster is ready. The current context is now %s.\n"+
 				"The cluster file is %s. Keep it in version control.\n"+
-				"Next, add hosts with `colloid cells add USER@HOST`, or deploy a project with `colloid apply`.",
-				destinations[0], name, c.path)
+				"Next, deploy a project with `colloid apply`.", name, c.path)
 			return a.UpdateContexts(func(contexts *client.Contexts) error {
 				contexts.Current = name
 				return nil
@@ -216,6 +216,9 @@ func AddCommand(a *client.App) *cobra.Command {
 		Long: `Installs Colloid on each host, and adds the host to the cluster, the cluster file and the context. The new hosts get
 the policy that the cluster file sets for all hosts.
 
+Existing volumes gain a copy on the new hosts while their services keep running. The command waits for those copies,
+and then says what a dead host would cost. It asks first if each commit would wait for a round trip of over 35 ms.
+
 ` + setupHelp,
 		Example: "  colloid cells add root@host2 root@host3",
 		Args:    cobra.MinimumNArgs(1),
@@ -265,6 +268,8 @@ func (c *change) applyAndAnnounce(ctx context.Context, destinations ...ssh.Desti
 		c.app.Data("%s is a member of the cluster", destination)
 		c.app.Result.Add(client.KindHost, destination.String(), "added")
 	}
+
+	c.reportRedundancy(ctx)
 	return nil
 }
 

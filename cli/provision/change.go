@@ -268,6 +268,7 @@ func (c *change) apply(ctx context.Context) error {
 
 	c.show()
 	c.noteKernelExposure()
+	c.checkDistance(ctx)
 	if proceed, err := c.confirm(c.app, c.risks); !proceed {
 		return err
 	}

@@ -20,13 +20,17 @@ const promoteTimeout = 30 * time.Second
 
 func volumePromoteCommand(a *client.App) *cobra.Command {
 	var yes, empty bool
-	var owner string
+	var owner, from string
 	command := onVolume(a, &cobra.Command{
-		Use:   "promote VOLUME",
-		Short: "Force a volume to fail over, and accept the loss of recent writes",
+		Use:   "promote VOLUME | --from HOST",
+		Short: "Take over the volumes of a dead host, or force one volume to fail over",
 		Long: `Makes the reachable host with the newest data the volume's owner. Use this command when the owner is down and the
-volume does not fail over by itself: the loss would exceed max_loss, most replicas are down, or no_failover is set.
-The command states which writes will be lost, and asks for confirmation.
+volume does not fail over by itself, as on two hosts without a witness. The command states which writes will be lost,
+and asks for confirmation.
+
+With --from, the command takes over all volumes that wait for a dead host, and their projects start again. It skips a
+volume whose remaining replica is damaged, was catching up or is known to lack writes, and names that volume's newest
+backup. It then exits with status 3.
 
 First make sure that the missing hosts are switched off, because nothing stops them from writing too.
 
@@ -38,8 +42,13 @@ only as a last resort, and a replica that has not finished its first copy is nev
 
 Two replicas normally both have every write that was saved with fsync, so promoting the second loses none of those.
 If the old owner went on alone, Colloid sets its data aside when it returns, and raises an alarm.`,
-		Example: "  colloid volumes promote db",
-		Args:    cobra.ExactArgs(1),
+		Example: "  colloid volumes promote --from host1\n  colloid volumes promote db",
+		Args: func(command *cobra.Command, arguments []string) error {
+			if from != "" {
+				return cobra.MaximumNArgs(0)(command, arguments)
+			}
+			return cobra.ExactArgs(1)(command, arguments)
+		},
 	}, func(c *volumeClient, _ []string) error {
 		if err := c.limitSuccessors(owner); err != nil {
 			return err
@@ -47,9 +56,20 @@ If the old owner went on alone, Colloid sets its data aside when it returns, and
 		return c.promote(empty, yes)
 	})
 
+	promoteOne := command.RunE
+	command.RunE = func(command *cobra.Command, arguments []string) error {
+		if from == "" {
+			return promoteOne(command, arguments)
+		}
+		return a.With(func(s *client.Session) error { return takeOverHost(command.Context(), s, from, yes) })
+	}
+
+	command.Flags().StringVar(&from, "from", "", "take over all volumes that wait for this dead `host`")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	command.Flags().StringVar(&owner, "owner", "", "continue from the replica on this `host`, even if another is newer")
 	command.Flags().BoolVar(&empty, "empty", false, "allow an empty volume if no reachable host has any data")
+	command.MarkFlagsMutuallyExclusive("from", "owner")
+	command.MarkFlagsMutuallyExclusive("from", "empty")
 	return command
 }
 
@@ -76,14 +96,31 @@ func (c *volumeClient) limitSuccessors(host string) error {
 	return nil
 }
 
-// describePairLoss is describeLoss for one of two replicas, which cannot know whether the other has gone on alone.
-func describePairLoss(successor api.VolumeReplica) string {
-	const warning = "\nmake sure that the other host is off: it serves its own data until it reaches this host again"
-	if successor.InStepUntil.IsZero() {
-		return "it does not know when it was last in step with the other host, and lacks any writes that the other host made alone" + warning
+// describePairLoss is describeLoss for one of two replicas, which often cannot know whether the other has gone on alone.
+func (c *volumeClient) describePairLoss(successor api.VolumeReplica) string {
+	inStep := "it does not know when it was last in step with the other host"
+	if !successor.InStepUntil.IsZero() {
+		inStep = "it was in step with the other host until " + successor.InStepUntil.Format(time.RFC3339)
 	}
-	return "it was in step with the other host until " + successor.InStepUntil.Format(time.RFC3339) +
-		", so it lacks writes only if the other host went on after that" + warning
+
+	if isStale(successor) {
+		return inStep + ", and the other host then went on alone, so those later writes are lost\n" + c.describeBackup()
+	}
+	return inStep + ", and lacks writes only if the other host went on alone"
+}
+
+func isStale(r api.VolumeReplica) bool { return r.Stale || r.Denial == api.DenialTaken }
+
+// describeBackup names the newest backup, and says how to return to it.
+func (c *volumeClient) describeBackup() string {
+	backup := "no backup of the volume is known"
+	if !c.LastBackup.IsZero() {
+		backup = "the newest backup has the data of " + c.LastBackup.UTC().Format(time.RFC3339)
+	}
+
+	return backup + "; to go back to a backup after the promotion, choose it in `" +
+		cmdline.Format("colloid backups ls %s", c.Name) + "`, and run `" +
+		cmdline.Format("colloid volumes restore %s --from BACKUP", c.Name) + "`"
 }
 
 // successor returns the reachable replica with the newest data. Of equal ones it prefers the owner, which also has
@@ -123,13 +160,13 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	case successor.Damaged:
 		// Without its whole log, a replica cannot repair a torn image, or finish a restore that was under way.
 		return c.describeRescue("the result can mix old and new data, and any file may be damaged") +
-			"\nthis also loses any writes that only the missing hosts have, and " + successor.Problem
+			"\nany writes that this replica lacks are lost: " + successor.Problem
 	case successor.Mixed:
 		return c.describeRescue("its replica was catching up, so it mixes old and new data, and any file may be damaged")
 	case successor.Diverged:
 		return "the writes that only the other host has are set aside on that host"
 	case c.isSynchronous() && c.Factor == 2:
-		return describePairLoss(successor)
+		return c.describePairLoss(successor)
 	case c.Replication == api.ReplicationSync:
 		return "without a majority, this loses any writes that only the missing hosts have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:
@@ -147,14 +184,7 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 // describeRescue adds the way back to sound data to the risk of a replica that is damaged or was catching up. Its snapshots are
 // no such way, because they are in the same device.
 func (c *volumeClient) describeRescue(risk string) string {
-	backup := "no backup of the volume is known"
-	if !c.LastBackup.IsZero() {
-		backup = "the newest backup has the data of " + c.LastBackup.UTC().Format(time.RFC3339)
-	}
-
-	return risk + "\n" + backup + "; to go back to a backup after the promotion, choose it in `" +
-		cmdline.Format("colloid backups ls %s", c.Name) + "`, and run `" +
-		cmdline.Format("colloid volumes restore %s --from BACKUP", c.Name) + "`\nto keep the rescued data instead, run `" +
+	return risk + "\n" + c.describeBackup() + "\nto keep the rescued data instead, run `" +
 		cmdline.Format("colloid volumes fsck %s --repair", c.Name) + "` and check the application's data\n" +
 		"its snapshots may be damaged too, so they can only be exported"
 }
@@ -186,14 +216,30 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 		return exit.Errorf(exit.Failed, "no reachable host has data of volume %s\n  Add --empty to start without it.", c.Name)
 	}
 
-	epoch, name := c.Epoch, client.CellName(c.status, best.Cell)
-	c.app.Talk("%s will own volume %s; %s", name, c.Name, c.describeLoss(best))
+	c.announce(best)
+	if c.Owner != "" && c.Owner != best.Cell && !best.Diverged && !c.isReachable(c.Owner) {
+		warnOfOldOwner(c.app, client.CellName(c.status, c.Owner))
+	}
 	if !confirmed {
 		if err := Confirm(c.app); err != nil {
 			return err
 		}
 	}
 
+	return c.handTo(best, empty)
+}
+
+func (c *volumeClient) announce(successor api.VolumeReplica) {
+	c.app.Talk("%s will own volume %s; %s", client.CellName(c.status, successor.Cell), c.Name, c.describeLoss(successor))
+}
+
+func warnOfOldOwner(a *client.App, host string) {
+	a.Talk("Make sure that %s is off. Otherwise it may serve its old data until it reaches the other hosts again.", host)
+}
+
+// handTo makes a replica the owner, unless the volume has found one since it was last read.
+func (c *volumeClient) handTo(best api.VolumeReplica, empty bool) error {
+	epoch, name := c.Epoch, client.CellName(c.status, best.Cell)
 	c.timeout = promoteTimeout
 	requested := false
 	err := c.await(name+" to take over", func() (bool, error) {

@@ -202,8 +202,8 @@ func NoteDeparture(a *client.App, status *api.Status, cell string) {
 
 	if len(blocked) > 0 {
 		a.Talk("warning: these volumes accept no writes, because most of their replicas are missing: %s\n"+
-			"  Bring the other hosts back. Or accept a possible loss, and promote each volume, as in `%s`.",
-			strings.Join(blocked, ", "), cmdline.Format("colloid volumes promote %s", blocked[0]))
+			"  Bring the other hosts back. Or accept a possible loss, and take the volumes over with `%s`.",
+			strings.Join(blocked, ", "), cmdline.Format("colloid volumes promote --from %s", cell))
 	}
 	if len(fragile) > 0 {
 		a.Talk("warning: until a new replica is complete, these volumes can stop if one more host fails: %s\n"+

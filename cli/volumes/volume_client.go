@@ -99,7 +99,7 @@ func VolumeCellID(cell string) uint64 {
 
 // withCell runs work with a stream to a cell's volumed.
 func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) error {
-	if !slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == cell && r.Reachable }) {
+	if !c.isReachable(cell) {
 		return exit.Errorf(exit.Failed, "volume %s has no reachable owner%s", c.Name, c.problems())
 	}
 

@@ -3,6 +3,7 @@ package clitest
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"colloid.net/ipc/api"
 )
@@ -24,6 +25,9 @@ func (c *Cluster) statusOf(host string) api.Status {
 		status.Cells = append(status.Cells, cell)
 	}
 
+	if slices.Contains(c.members(host), NewHost) {
+		status.SyncCells = []string{CellID(NewHost)}
+	}
 	if len(status.Cells) == 1 {
 		status.Backups = []api.BackupHost{{Cell: CellID(host), Destination: "/backups"}}
 		if c.Keys["spread.idle"] != nil {

@@ -61,7 +61,7 @@ func (p provisioning) refusals() {
 }
 
 func (p provisioning) setUp() {
-	p.shell("colloid init root@host1 --packages v1", "root@host1 is ready")
+	p.shell("colloid init root@host1 --packages v1", "The cluster is ready")
 	if again := p.shell("colloid init root@host1", "root@host1: unchanged"); strings.Contains(again, "+ ") {
 		p.t.Errorf("a repeated init changed the policy:\n%s", again)
 	}

@@ -40,7 +40,7 @@ func TestTwoHostsSurviveEachOther(t *testing.T) {
 	survive(f.owner, f.shutDownHost)
 	survive(f.owner, func(owner *cluster.Cell) {
 		f.must(owner.PowerOff())
-		f.awaitOutput(f.Running()[0], "colloid volumes promote db-0", "volumes")
+		f.awaitOutput(f.Running()[0], "colloid volumes promote --from "+owner.Name, "volumes")
 		f.expectRefusal("was in step with the other host until", "volumes", "promote", "db")
 		f.volume(0, "promote", "--yes")
 	})
@@ -50,7 +50,7 @@ func TestTwoHostsSurviveEachOther(t *testing.T) {
 	f.must(spare.PowerOff())
 	f.countTo(count + 1)
 	f.must(owner.PowerOff(), spare.PowerOn(t.Context()))
-	f.awaitOutput(spare, "colloid volumes promote db-0", "volumes")
+	f.awaitOutput(spare, "colloid volumes promote", "volumes")
 	f.volume(0, "promote", "--yes")
 	f.owner = spare
 	f.expectCount(count)

@@ -405,9 +405,43 @@ func compact(groups []int) []int {
 // round truncates a probability to three decimals.
 func round(p float64) float64 { return float64(int(p*1000)) / 1000 }
 
-// Small returns the CI scenario for a seed: 2 to 9 cells with all fault types.
+// Small returns the CI scenario for a seed: 1 to 9 cells with all fault types.
 func Small(seed uint64) Scenario {
 	random := rand.New(rand.NewPCG(seed, 0x736d616c6c))
 	cells := 2 + random.IntN(8)
-	return Generate(seed, cells, time.Duration(4+random.IntN(9))*time.Minute, Verbs())
+	duration := time.Duration(4+random.IntN(9)) * time.Minute
+	if seed%growingOneIn == 0 {
+		return Growing(seed, duration)
+	}
+	return Generate(seed, cells, duration, Verbs())
+}
+
+// One in growingOneIn clusters begins with one cell.
+const growingOneIn = 11
+
+// Growing returns a scenario that begins with one cell. Up to two more join it, and may leave again. Faults that name a machine
+// before it exists have no effect.
+func Growing(seed uint64, duration time.Duration) Scenario {
+	random := rand.New(rand.NewPCG(seed, 0x67726f77696e67))
+	machines := []int{1, 2, 2, 3, 3}[random.IntN(5)]
+
+	// No machine loses its disk, because it may have the only copy. Routers and partitions are laid out for a fixed number of machines.
+	excluded := []Verb{Wipe, Clone, Restore, Leave, Join, Forget, Rebind, Reboot, Partition}
+	s := Generate(seed, machines, duration, slices.DeleteFunc(Verbs(), func(v Verb) bool { return slices.Contains(excluded, v) }))
+	s.Cells = 1
+	s.Distances = nil
+	s.Faults = slices.DeleteFunc(s.Faults, func(f Fault) bool { return f.For == forGood })
+
+	within := func(d time.Duration) time.Duration {
+		return time.Duration(1+random.Int64N(d.Milliseconds())) * time.Millisecond
+	}
+	for _, leaver := range random.Perm(machines)[1:] {
+		s.Faults = append(s.Faults, Fault{At: within(duration / 2), Verb: Join})
+		if random.IntN(3) != 0 {
+			s.Faults = append(s.Faults, Fault{At: duration/2 + within(duration/2), For: within(3 * time.Minute), Verb: Leave, Node: leaver})
+		}
+	}
+
+	slices.SortStableFunc(s.Faults, func(a, b Fault) int { return cmp.Compare(a.At, b.At) })
+	return s
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
@@ -57,6 +58,17 @@ func (c smallCluster) promote(n *Node) {
 			c.t.Errorf("the promotion is refused: %s", r.Text)
 		}
 	})
+}
+
+// stop asks a cell to stop the workload.
+func (c smallCluster) stop(n *Node) {
+	spec := *n.wanted()[0].applied
+	spec.Replicas, spec.StoppedReplicas = 0, 1
+	raw, err := workload.Encode(&spec)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	n.Set(synchronousKey, raw, api.ExpectAny, nil)
 }
 
 func TestAVolumeGrowsWithItsClusterAndThenFailsOver(t *testing.T) {
@@ -187,5 +199,51 @@ func TestASurvivorThatBootsAloneCanBePromoted(t *testing.T) {
 			until(t, c.World, time.Minute, "a second voter", func() bool { return c.history().ticket.Exists() })
 			c.awaitWrite(time.Second)
 		})
+	}
+}
+
+func TestAStoppedVolumeGrowsWithItsCluster(t *testing.T) {
+	c := newSmallCluster(t, 1)
+	first := c.owner()
+	c.stop(first)
+	run(t, c.World, time.Minute)
+	first.PowerOff()
+	first.Boot()
+	run(t, c.World, time.Minute)
+
+	n := c.AddNode()
+	n.Boot()
+	n.Connect(first)
+	until(t, c.World, time.Minute, "a second copy", func() bool {
+		voters, _ := c.countVoters(c.history())
+		return voters == 2
+	})
+}
+
+func TestOneOfTwoHostsAcceptsChangesSoonAfterItBootsAlone(t *testing.T) {
+	c := newSmallCluster(t, 2)
+	owner, spare := c.pair()
+	run(t, c.World, time.Minute)
+	spare.PowerOff()
+	owner.PowerOff()
+
+	owner.Boot()
+	c.awaitWrite(24 * time.Second)
+	owner.Command(cell.Request{Code: api.CodeCatchUp}, func(r cell.Response) {
+		if r.Status != api.OK || owner.cell.Phase() != cell.Booting {
+			t.Errorf("a command that only reads has to wait, or ends the boot: %s", r.Text)
+		}
+	})
+
+	c.stop(owner)
+	until(t, c.World, 30*time.Second, "the stop", func() bool { return c.volumeOn(owner).State == api.VolumeStopped })
+}
+
+func TestClustersGrowAndShrinkUnderRandomFaults(t *testing.T) {
+	t.Parallel()
+	for _, seed := range seeds(3) {
+		if err := Growing(seed, 5*time.Minute).Run(nil).Failure; err != nil {
+			t.Error(err)
+		}
 	}
 }

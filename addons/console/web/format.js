@@ -128,8 +128,9 @@ export const usersOf = v =>
 export function atRisk(v) {
   const replicas = v.replicas ?? [];
   if (v.replication === 'sync') {
-    if (replicas.filter(r => r.voter).length > 1) return 'unsynced writes, about 5 s';
-    return replicas.filter(r => r.member).length > 1 ? 'recent writes' : 'everything';
+    const voters = replicas.filter(r => r.voter);
+    if (voters.length < 2) return 'everything';
+    return voters.length > 2 || voters.every(r => r.current) ? 'unsynced writes, about 5 s' : 'recent writes';
   }
   if (!v.at_risk?.from || replicas.length < 2) return 'everything';
   return `${duration(Math.round((new Date(v.at_risk.to) - new Date(v.at_risk.from)) / 1000))} of writes`;

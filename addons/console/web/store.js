@@ -8,6 +8,7 @@ const eventsMax = 1000;
 export const store = {
   status: null, // api.Status
   projects: [],
+  redundancy: [],
   events: [],
   usage: [],
   conflicts: [],
@@ -71,6 +72,7 @@ export async function follow() {
       clockOffset = state.now - Date.now();
       Object.assign(store, {
         status: state.status, time: state.time, problem: state.problem ?? '', readOnly: state.read_only ?? '',
+        redundancy: state.redundancy ?? [],
         projects: state.projects ?? [], usage: state.usage ?? [], conflicts: state.conflicts ?? [],
         events: known.concat(state.events ?? []).slice(-eventsMax),
       });

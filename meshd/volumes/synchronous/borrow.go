@@ -1,5 +1,12 @@
 package synchronous
 
+import (
+	"cmp"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/volumes"
+)
+
 // Borrow keeps a volume mounted on its owner until release is called, even if no workload uses it. That lets the volumes
 // of stopped workloads and scheduled jobs be backed up and restored.
 func (c *Driver) Borrow(name string) (release func()) {
@@ -33,4 +40,15 @@ func (g *group) quota() int64 {
 	}
 
 	return stopped.Quota()
+}
+
+// requestedFactor returns the number of replicas that the workloads ask for, even if they are stopped. It is 0 for an unused volume.
+func (g *group) requestedFactor() int {
+	switch {
+	case g.demand != nil:
+		return g.demand.Factor
+	case g.volumes.StoppedUser(volumes.Synchronous, g.name) != "":
+		return cmp.Or(g.volumes.Declared(g.name).Factor, workload.ReplicationFactorDefault)
+	}
+	return 0
 }

@@ -109,12 +109,7 @@ func (l *leader) memberOn(cell wire.CellID) *blockpb.Member {
 
 // updateFactor sets the number of replicas that the volume should have. An unused volume keeps its number.
 func (l *leader) updateFactor() {
-	switch {
-	case l.demand != nil:
-		l.factor = l.demand.Factor
-	case l.factor == 0:
-		l.factor = quorumOf(l.local).size() // learners may be replacements
-	}
+	l.factor = cmp.Or(l.requestedFactor(), l.factor, quorumOf(l.local).size()) // learners may be replacements
 }
 
 // chooseReplicas keeps the replicas that work, adds spare cells, and fills up with replicas that are down or drained.

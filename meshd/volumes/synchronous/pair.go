@@ -32,11 +32,27 @@ func inStepTime(report *blockpb.Report) time.Time {
 }
 
 // isStale reports whether a cell's replica is known to lack acknowledged writes, or to have been left behind by an owner that went
-// on alone.
+// on alone. A replica that knows a later ticket than the owner's report has caught up since that report.
 func (t triage) isStale(cell wire.CellID) bool {
 	owner, report := t.owner()
-	wasLeftBehind := cell != owner && report.GetStatus().GetCastingVote().GetHeld()
-	return works(t.reports[cell]) && (wasLeftBehind || t.isBehind(t.reports[cell].Status))
+	own, last := t.reports[cell].Status, report.GetStatus()
+	wasLeftBehind := cell != owner && last.GetCastingVote().GetHeld() && last.MembersIndex >= own.MembersIndex
+	return works(t.reports[cell]) && (wasLeftBehind || t.isBehind(own))
+}
+
+// takeoverHint says how to go on without the owner of two replicas. It returns "" unless the spare is sound.
+func (t triage) takeoverHint() string {
+	owner, _ := t.owner()
+	isSound := func(m *blockpb.Member) bool {
+		cell := wire.CellID(m.Cell)
+		return t.isUp(m) && t.reports[cell].Status.Complete && !t.isStale(cell)
+	}
+	if q := t.quorum(); owner == 0 || t.alive(owner) || q.size() != 2 || q.count(isSound) == 0 {
+		return ""
+	}
+
+	return fmt.Sprintf("Bring %v back. Or make sure that it is off, and take over all its projects with `%s`.",
+		owner, cmdline.Format("colloid volumes promote --from %s", owner.String()))
 }
 
 // hasDiverged reports whether a replica has stopped because its history differs from that of the other.

@@ -56,6 +56,10 @@ func (t triage) canElect() bool {
 
 // recoveryHint says how to get back a volume whose replicas cannot elect an owner. The steps that lose nothing come first.
 func (t triage) recoveryHint() string {
+	if hint := t.takeoverHint(); hint != "" {
+		return hint
+	}
+
 	var hasFailingDisk, hasMissingCell, canPromote, hasMixture, hasData bool
 	for _, cell := range t.replicas() {
 		report := t.reports[cell]
@@ -86,6 +90,10 @@ func (t triage) recoveryHint() string {
 	}
 	if hasFailingDisk {
 		hint += "Repair the hosts that report an error, and the volume returns by itself. "
+	}
+	if canPromote && len(t.replicas()) == 1 {
+		return "Run `" + cmdline.Format("colloid volumes promote %s", t.name) + "`, which rescues the readable data, " +
+			"and says how to restore a backup instead."
 	}
 	if canPromote {
 		return hint + "As a last resort, accept a possible loss with `" + cmdline.Format("colloid volumes promote %s", t.name) + "`."
@@ -122,6 +130,8 @@ func (t triage) failureHint(cell wire.CellID) string {
 	switch s := t.reports[cell].Status; {
 	case s.Damaged && t.canElect():
 		return "Check that host's disk. Colloid rebuilds the replica from the other replicas."
+	case s.Damaged && len(t.replicas()) == 1:
+		return "Check that host's disk. " + t.recoveryHint()
 	case s.Damaged:
 		return "Keep the replica's files, which may be the last copy. Colloid rebuilds the replica once the volume has an owner."
 	case s.Starved:

@@ -231,8 +231,9 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 	if s.LostSectors > 0 {
 		r.raise(api.AlarmVolumeSectorsLost.Critical(
 			fmt.Sprintf("%v has found no intact copy of %d sectors, so reading those sectors fails", cell, s.LostSectors),
-			"Replace the affected files, or restore one of the snapshots from `"+
-				cmdline.Format("colloid volumes history %s", r.name)+"`.").ForCell(cell))
+			"Replace the affected files. Or choose a backup in `"+cmdline.Format("colloid backups ls %s", r.name)+"`, and run `"+
+				cmdline.Format("colloid volumes restore %s --from BACKUP", r.name)+
+				"`. A snapshot helps only if it is older than the damaged data.").ForCell(cell))
 	}
 	if s.ChecksumErrors == 0 {
 		return

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -192,6 +193,11 @@ func (r reporter) fastestSync() time.Duration {
 
 // degradedAlarm returns the alarm for a volume with too few healthy replicas. It blames a missing cell only if there is one.
 func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
+	if progress := r.describeFirstCopies(); progress != "" && healthy == r.quorum().size() && len(r.members()) >= wanted {
+		return api.AlarmVolumeDegraded.New(api.Info, "copying the volume: "+progress,
+			"No action is needed. A new replica counts as a copy once it is complete.")
+	}
+
 	text := fmt.Sprintf("only %d of %d replicas are healthy", healthy, wanted)
 	if r.leaderReport().GetStatus().GetCastingVote().GetHeld() {
 		text += ", so new writes have only one copy"
@@ -221,6 +227,23 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 		alarm.Host = missing[0].String() // it has no replica yet, so the volume's status does not name it
 	}
 	return alarm
+}
+
+// describeFirstCopies returns the progress of the replicas that do not vote yet, or "" unless all of them are receiving data.
+func (r reporter) describeFirstCopies() string {
+	total := r.leaderReport().GetStatus().GetAllocatedMib()
+	var parts []string
+	for _, m := range r.members() {
+		cell := wire.CellID(m.Cell)
+		switch s := r.reports[cell].GetStatus(); {
+		case m.Voter:
+		case !r.isUp(m) || !m.Responding || s.Starved:
+			return ""
+		default:
+			parts = append(parts, fmt.Sprintf("%v has %d of %d MiB", cell, min(s.AllocatedMib, total), total))
+		}
+	}
+	return strings.Join(parts, ", ")
 }
 
 func (r reporter) describeLaggard(l *blockpb.Laggard) string {

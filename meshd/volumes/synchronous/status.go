@@ -138,8 +138,10 @@ func (r reporter) describe() api.VolumeStatus {
 	if r.demand != nil {
 		v.Workloads = r.demand.Keys
 		v.SnapshotSeconds = r.demand.EverySeconds
+	}
+	if factor := r.requestedFactor(); factor != 0 {
 		// A cluster with too few cells for the factor does not make the volume degraded.
-		v.Factor = min(r.demand.Factor, max(r.countAllowing(), len(r.members())))
+		v.Factor = min(factor, max(r.countAllowing(), len(r.members())))
 	}
 
 	v.Witness = witnessID(r.configuration().GetCastingVote().GetWitness())

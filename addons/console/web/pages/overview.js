@@ -19,6 +19,7 @@ export function overview() {
       tile('Instances', 'workloads', instances.map(i => i.state)),
       tile('Volumes', 'volumes', volumes.map(v => v.state))),
     h('.stack', alarms()),
+    redundancy(),
     ui.card('Cluster map', map(instances),
       h('.legend', Object.entries(legend).map(([tone, text]) => h('span', h('i.square', {class: tone}), text)))),
     ui.card('Recent events', ui.eventTable(store.events.slice(-eventsShown)), h('a', {href: ui.href('events')}, 'View all')),
@@ -40,6 +41,13 @@ export function alarms() {
     all.length > alarmsShown && h('button.button', {onclick: () => setView({expanded: !expanded})},
       expanded ? 'Show fewer alarms' : `Show all ${all.length} alarms`),
   ];
+}
+
+/** Says what a dead host would cost, and the next step. */
+export function redundancy() {
+  const summary = r => r.volumes ? `${r.summary}: ${r.volumes.join(', ')}` : r.summary;
+  return store.redundancy.length > 0 &&
+    h('.stack', store.redundancy.map(r => ui.notice(r.unprotected ? 'warn' : 'idle', `${summary(r)}. ${r.cost}`, r.next)));
 }
 
 function map(instances) {

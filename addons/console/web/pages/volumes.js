@@ -2,10 +2,11 @@ import {h} from '../dom.js';
 import * as f from '../format.js';
 import {store} from '../store.js';
 import * as ui from '../ui.js';
+import {redundancy} from './overview.js';
 
 export function volumes() {
   const all = store.status.volumes ?? [];
-  const title = ui.heading('Volumes', 'Unless a volume is synchronous, a failover loses the writes made since its last snapshot.');
+  const title = ui.heading('Volumes', 'Each volume has a copy on up to three hosts, unless its settings say otherwise.');
   if (!all.length) {
     return [title, ui.card('', ui.empty('volumes', 'No volumes', 'Add `volume data /data` to a stateful workload.'))];
   }
@@ -13,6 +14,7 @@ export function volumes() {
   const ifSync = (v, bytes) => v.replication === 'sync' ? f.bytes(bytes ?? 0) : f.none;
   return [
     title,
+    redundancy(),
     h('.toolbar', ui.filterInput('Filter by name or state')),
     ui.card('', ui.table('matching volumes', all.filter(v => f.matches(store.view.query, v.name, f.label(v.state))), [
       ['Name', v => ui.volumeLink(v), {sort: v => v.name}],

@@ -1,0 +1,116 @@
+package volumes
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
+	"colloid.net/ipc/api"
+)
+
+// takeOverHost promotes the sound replicas of all volumes that wait for a dead host.
+func takeOverHost(ctx context.Context, s *client.Session, name string, confirmed bool) error {
+	waiting, err := volumesWaitingFor(ctx, s, name)
+	if err != nil {
+		return err
+	}
+	if len(waiting) == 0 {
+		s.App.Data("no volume waits for %s", name)
+		return nil
+	}
+
+	var sound []*volumeClient
+	var problems []string
+	for _, c := range waiting {
+		if reason := c.whySkipped(); reason != "" {
+			problems = append(problems, reason)
+			continue
+		}
+
+		sound = append(sound, c)
+		c.announce(c.successor())
+	}
+
+	if len(sound) > 0 {
+		warnOfOldOwner(s.App, name)
+	}
+	if len(sound) > 0 && !confirmed {
+		if err := Confirm(s.App); err != nil {
+			return err
+		}
+	}
+
+	// One volume's failure must not keep the other projects down.
+	for _, c := range sound {
+		if err := c.handTo(c.successor(), false); err != nil {
+			problems = append(problems, err.Error())
+		}
+	}
+
+	if len(problems) > 0 {
+		return exit.Errorf(exit.NeedsOperator, "%s", strings.Join(problems, "\n"))
+	}
+	return nil
+}
+
+// volumesWaitingFor returns the volumes that have a replica on a dead host, and do not go on without it.
+func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (waiting []*volumeClient, err error) {
+	host, err := s.ResolveCell(name)
+	if err != nil {
+		return nil, err
+	}
+
+	status, err := s.Status(false)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, v := range status.Volumes {
+		c := &volumeClient{VolumeStatus: v, ctx: ctx, app: s.App, session: s, status: status}
+		if c.isReachable(host) {
+			return nil, exit.Errorf(exit.Failed, "%s has not been declared dead\n"+
+				"  If the host has just failed, repeat the command in a few seconds. To move the projects of a working host, run `%s`.",
+				name, cmdline.Format("colloid cells drain %s", name))
+		}
+
+		// The state of a volume without running workloads does not show that it lacks an owner.
+		isIdle := v.State == api.VolumeStopped || v.State == api.VolumeUnused
+		isMember := slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == host && r.Member })
+		needsHost := v.Owner == host || (isMember && !isIdle)
+		if needsHost && !v.Serving && (isIdle || v.State == api.VolumeUnavailable) {
+			waiting = append(waiting, c)
+		}
+	}
+
+	return waiting, nil
+}
+
+func (c *volumeClient) isReachable(cell string) bool {
+	return slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == cell && r.Reachable })
+}
+
+// whySkipped returns the message for a volume whose promotion is a decision of its own, or "".
+func (c *volumeClient) whySkipped() string {
+	skipped := "volume " + c.Name + " was skipped, because "
+	var flaw string
+	switch best := c.successor(); {
+	case !best.HasData:
+		return skipped + "no reachable host has a complete copy\n  " + c.wayOut()
+	case best.Damaged:
+		flaw = "is damaged"
+	case best.Mixed:
+		flaw = "was catching up, and mixes old and new data"
+	case best.Diverged:
+		flaw = "has a history of its own"
+	case isStale(best):
+		flaw = "lacks the latest writes"
+	default:
+		return ""
+	}
+
+	return skipped + "its remaining replica " + flaw + "\n  Bring the host back, or accept the loss with `" +
+		cmdline.Format("colloid volumes promote %s", c.Name) + "`.\n  Note that " + c.describeBackup() + "."
+}
