@@ -251,9 +251,13 @@ func memberCells(status *api.Status) (cells []*api.CellInfo) {
 	return cells
 }
 
-// replicaCells returns those of memberCells that accept synchronous volumes.
+// replicaCells returns those of memberCells that accept synchronous volumes. The last word of a host that has shut down is a
+// refusal, which says nothing about its return.
 func replicaCells(status *api.Status) []*api.CellInfo {
-	return slices.DeleteFunc(memberCells(status), func(cell *api.CellInfo) bool { return !slices.Contains(status.SyncCells, cell.ID) })
+	return slices.DeleteFunc(memberCells(status), func(cell *api.CellInfo) bool {
+		hasShutDown := cell.State != api.MemberAlive && status.SyncRefusals[cell.ID] != ""
+		return !hasShutDown && !slices.Contains(status.SyncCells, cell.ID)
+	})
 }
 
 // ownerCells returns those of replicaCells that could run the group.

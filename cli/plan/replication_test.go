@@ -52,6 +52,10 @@ func TestTheKindOfANewVolume(t *testing.T) {
 		{"", starting, isRefused, "a: blockd is starting"},
 		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync, "Data saved"},
 		{"", func(s *api.Status) { s.Cells, s.Cells[1].State = s.Cells[:2], "dead" }, isSync, "waits until b returns or is removed"},
+		{"", func(s *api.Status) {
+			s.Cells, s.Cells[1].State = s.Cells[:2], "dead"
+			s.SyncCells, s.SyncRefusals = s.SyncCells[:1], map[string]string{"b": "mountd is not running"}
+		}, isSync, "waits until b returns"},
 		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync, "Data saved"},
 		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, isSync, "Data saved"},
 		{"", func(s *api.Status) { s.SyncRoundTrips = nil }, isSync, "Data saved"},

@@ -226,7 +226,12 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 		}
 	}
 
-	return c.handTo(best, empty)
+	q := c.promotionOf(best)
+	q.Empty = empty
+	if err := c.beginPromotion(q); err != nil {
+		return err
+	}
+	return c.finishPromotion(q)
 }
 
 func (c *volumeClient) announce(successor api.VolumeReplica) {
@@ -237,20 +242,29 @@ func warnOfOldOwner(a *client.App, host string) {
 	a.Talk("Make sure that %s is off. Otherwise it may serve its old data until it reaches the other hosts again.", host)
 }
 
-// handTo makes a replica the owner, unless the volume has found one since it was last read.
-func (c *volumeClient) handTo(best api.VolumeReplica, empty bool) error {
-	epoch, name := c.Epoch, client.CellName(c.status, best.Cell)
+func (c *volumeClient) promotionOf(successor api.VolumeReplica) api.VolumeRequest {
+	return api.VolumeRequest{Owner: VolumeCellID(successor.Cell), Epoch: c.Epoch}
+}
+
+// beginPromotion sends a request, unless the volume has found an owner since the request was made.
+func (c *volumeClient) beginPromotion(q api.VolumeRequest) error {
+	if err := c.refresh(); err != nil {
+		return err
+	}
+	if c.Serving || c.Epoch != q.Epoch {
+		return exit.Errorf(exit.Failed, "volume %s has found an owner in the meantime; nothing was changed", c.Name)
+	}
+	return c.request(q)
+}
+
+// finishPromotion repeats a request until it has taken effect.
+func (c *volumeClient) finishPromotion(q api.VolumeRequest) error {
 	c.timeout = promoteTimeout
-	requested := false
-	err := c.await(name+" to take over", func() (bool, error) {
-		if !requested && (c.Serving || c.Epoch != epoch) {
-			return false, exit.Errorf(exit.Failed, "volume %s has found an owner in the meantime; nothing was changed", c.Name)
-		}
-		if c.Epoch != epoch {
+	err := c.await("the new owner of "+c.Name+" to take over", func() (bool, error) {
+		if c.Epoch != q.Epoch {
 			return true, nil
 		}
-		requested = true
-		return false, c.request(api.VolumeRequest{Owner: VolumeCellID(best.Cell), Epoch: epoch, Empty: empty})
+		return false, c.request(q)
 	})
 	if err == nil {
 		c.app.Data("%s is now owned by %s", c.Name, client.CellName(c.status, c.Owner))

@@ -43,17 +43,36 @@ func takeOverHost(ctx context.Context, s *client.Session, name string, confirmed
 		}
 	}
 
-	// One volume's failure must not keep the other projects down.
-	for _, c := range sound {
-		if err := c.handTo(c.successor(), false); err != nil {
-			problems = append(problems, err.Error())
-		}
-	}
-
+	problems = append(problems, promoteAll(sound)...)
 	if len(problems) > 0 {
 		return exit.Errorf(exit.NeedsOperator, "%s", strings.Join(problems, "\n"))
 	}
 	return nil
+}
+
+// promoteAll promotes the successors of some volumes at the same time. One volume's failure does not keep the others down.
+func promoteAll(volumes []*volumeClient) (problems []string) {
+	begun := map[*volumeClient]api.VolumeRequest{}
+	for _, c := range volumes {
+		q := c.promotionOf(c.successor())
+		if err := c.beginPromotion(q); err != nil {
+			problems = append(problems, err.Error())
+			continue
+		}
+		begun[c] = q
+	}
+
+	for _, c := range volumes {
+		q, hasBegun := begun[c]
+		if !hasBegun {
+			continue
+		}
+		if err := c.finishPromotion(q); err != nil {
+			problems = append(problems, err.Error())
+		}
+	}
+
+	return problems
 }
 
 // volumesWaitingFor returns the volumes that have a replica on a dead host, and do not go on without it.

@@ -350,8 +350,8 @@ func (l *Lifecycle) BootAlarm(add func(api.Alarm)) {
 	if waited := l.host.Now().Sub(l.boot.since); l.phase == Booting && l.boot.together == 0 && waited >= bootSilenceShown {
 		hint := "Check the network and the other hosts. Also check that this host is not a clone of a host that still runs."
 		if l.IsLastOfTwo() {
-			hint = "Check the other host and the network. Snapshots, backups and notifications resume with your next deploy, or " +
-				bootAloneAfter.String() + " after the boot."
+			hint = "Check the other host and the network. Snapshots, backups and notifications resume with your next deploy, " +
+				"or 5 minutes after the boot."
 		} else if l.mayActAlone() {
 			hint += " This host continues alone after " + bootAloneAfter.String() + "."
 		} else if l.boot.hadSnapshot && !l.boot.joined && !l.pendingJoin.neverSynced(l.members) {

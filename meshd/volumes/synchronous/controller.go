@@ -234,10 +234,14 @@ func (c *Driver) publishHost() {
 
 	switch {
 	case b.GetPort() != 0:
-		c.publish(hostName, encode(&blockpb.Host{
+		host := &blockpb.Host{
 			Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, DeficitMib: b.DeficitMib,
 			RoundTrips: c.measure(), Stopping: b.Stopping, CpuPressure: b.CpuPressure, Witness: publicPart(b.Witness),
-		}))
+		}
+		if c.host.Self().BootsAlone { // it cannot publish, and its saved record dates from the shutdown
+			c.hosts[c.self] = host
+		}
+		c.publish(hostName, encode(host))
 	case isStarting && c.hosts[c.self] == nil:
 		c.publish(hostName, encode(&blockpb.Host{Refusal: "blockd has not reported yet"}))
 	case !isStarting && (b != nil || c.hosts[c.self].GetPort() == 0):

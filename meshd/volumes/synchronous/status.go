@@ -236,7 +236,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 
 	// A host that is only at its limit of volumes still mounts those that it has.
 	refusal := r.hosts[cell].GetRefusal()
-	cannotMount := refusal != "" && !r.hosts[cell].GetAtLimit()
+	cannotMount := refusal != "" && !r.hosts[cell].GetAtLimit() && !r.isStopping(cell)
 	if cannotMount && replica.Member && r.available(cell) {
 		r.raise(api.AlarmVolumeCannotTakeOver.Warning(
 			fmt.Sprintf("%v has a replica, but could not take over: %s", cell, refusal),
