@@ -91,7 +91,7 @@ func (n networked) sharedSerial(host, previous string) (serial string) {
 	n.t.Helper()
 	n.eventually("a shared certificate for "+host, func() error {
 		serials := map[string]bool{}
-		for _, cell := range n.Cells {
+		for _, cell := range n.Running() {
 			config := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(s tls.ConnectionState) error {
 				leaf := s.PeerCertificates[0]
 				serial = leaf.SerialNumber.String()
@@ -160,6 +160,27 @@ func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 	n.run(n.Cells[0], 0, "network", "ingress", "renew")
 	n.reportsError("shop.test", "418")
 	n.sharedSerial("shop.test", "")
+}
+
+func TestEitherOfTwoEdgesRenewsAlone(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	if _, err := exec.LookPath("knotd"); err != nil {
+		t.Skip("needs the Debian package knot")
+	}
+
+	n := startNetworked(t, cluster.Options{Cells: 2, Helpers: []string{"edged"}}, nil)
+	policy := edgePolicy + startPebble(n.t, n.Cluster, n.Operator(), n.Operator(), 15)
+	n.check(errors.Join(n.WriteHelperPolicy(0, "edged", policy), n.WriteHelperPolicy(1, "edged", policy)))
+	n.shows(n.Cells[0], "network ingress", " up ", 2)
+	n.deploy(gateways{networked: n}.hello("ingress *.apps.test"))
+
+	for _, dead := range n.Cells {
+		n.sharedSerial("a.apps.test", "")
+		n.check(dead.PowerOff())
+		n.sharedSerial("a.apps.test", n.sharedSerial("a.apps.test", ""))
+		n.check(dead.PowerOn(t.Context()))
+	}
 }
 
 // reportsError waits until every cell shows the CA's error for a host.
