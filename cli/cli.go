@@ -138,7 +138,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 
 	addGroup(root, "Manage",
 		noun(cellsCommand(a)),
-		noun(restore.ExtendVolumeRestore(a, volumes.Command(a))),
+		noun(restore.ExtendVolumeRestore(a, volumes.Command(a, restore.NewFinder))),
 		noun(imagesCommand(a)),
 		noun(backups.Command(a)),
 		noun(networkCommand(a)),

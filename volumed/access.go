@@ -12,7 +12,7 @@ import (
 var destructive = []volumepb.Operation{
 	volumepb.Operation_OPERATION_RESTORE, volumepb.Operation_OPERATION_IMPORT, volumepb.Operation_OPERATION_DISCARD,
 	volumepb.Operation_OPERATION_FILL, volumepb.Operation_OPERATION_DELETE,
-	volumepb.Operation_OPERATION_REPAIR, volumepb.Operation_OPERATION_RECEIVE,
+	volumepb.Operation_OPERATION_REPAIR, volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_CANCEL,
 }
 
 // isScheduledBackup reports whether a request asks for the snapshot of a scheduled backup, and for nothing more. Any member
@@ -28,13 +28,16 @@ func isRestricted(access *volumepb.Connect, q *volumepb.Request) bool {
 	permitted := access.Scope.GetSnapshot()
 	namesPermitted := len(permitted) > 0 && bytes.Equal(q.Snapshot, permitted)
 	isUnaltered := q.Project == access.Scope.GetProject() && slices.Equal(q.Directories, access.Scope.GetDirectories())
-	isPlain := !q.Discard && q.Volume == "" && q.DiskSize == 0
+	isPlain := !q.Discard && !q.IsNew && q.Volume == "" && q.DiskSize == 0
 	isPermitted := namesPermitted && isUnaltered && isPlain
 	return access.Restricted && !isPermitted
 }
 
 // checkAccess returns the reason why a stream may not make a request.
 func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
+	if q.Transfer != "" && (access.Restricted || access.Scope != nil) {
+		return errors.New("reading a backup needs an admin's signature")
+	}
 	if isRestricted(access, q) && (slices.Contains(destructive, q.Operation) || q.Source != "") {
 		return errors.New("overwriting a volume needs an admin's signature")
 	}
@@ -57,7 +60,7 @@ func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
 		isAllowed = isPlain && !mayBeEarlier && (isAutomatic || isOwn)
 	case volumepb.Operation_OPERATION_PREPARE, volumepb.Operation_OPERATION_RESTORE:
 		// With any other source, the holder could read that volume by restoring it into its own.
-		isAllowed = !scope.ReadOnly && q.DiskSize == 0 && (q.Source == "" || q.Source == scope.Source)
+		isAllowed = !scope.ReadOnly && q.DiskSize == 0 && !q.IsNew && (q.Source == "" || q.Source == scope.Source)
 	}
 
 	if !isAllowed || q.Group != scope.Group {

@@ -89,3 +89,13 @@ func TestADeployKeyGetsNoBlocks(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAnAdminReadsABackup(t *testing.T) {
+	for _, access := range []*volumepb.Connect{{Restricted: true}, {Scope: &volumepb.Scope{Group: "db-0"}}} {
+		for number := range volumepb.Operation_name {
+			if q := (&volumepb.Request{Operation: volumepb.Operation(number), Group: "db-0", Transfer: "any"}); checkAccess(access, q) == nil {
+				t.Errorf("%v is allowed with %v", q.Operation, access)
+			}
+		}
+	}
+}

@@ -31,6 +31,7 @@ type Daemon struct {
 	snapshot    *snapshotvolume.Driver
 	synchronous *syncvolume.Driver
 	streams     atomic.Int32
+	transfers   *transfers
 
 	// The rest is guarded by Process.Do.
 	sentHost *volumepb.Host
@@ -42,6 +43,10 @@ type Daemon struct {
 func Open(p *helper.Process) (_ *Daemon, err error) {
 	d := &Daemon{dials: map[uint64]chan *os.File{}}
 	d.host = volume.NewHost(p, d.dial)
+	d.transfers = newTransfers(d.host.Context, d.host.Go, func(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
+		return d.driver(q.Synchronous).Serve(conn, q, func(release func()) { release() })
+	})
+
 	d.synchronous = syncvolume.New(d.host)
 	d.snapshot, err = snapshotvolume.Open(d.host)
 	if err != nil {

@@ -52,9 +52,9 @@ func (d *Daemon) connect(s *helper.Session, c *volumepb.Connect) error {
 }
 
 // dial implements volume.Dialer. It asks meshd for a stream, which arrives in connect.
-func (d *Daemon) dial(ctx context.Context, cell uint64) *os.File {
+func (d *Daemon) dial(ctx context.Context, cell uint64, transfer string) *os.File {
 	dialed := make(chan *os.File, 1)
-	dial := &volumepb.Dial{Cell: cell}
+	dial := &volumepb.Dial{Cell: cell, Transfer: transfer}
 	d.host.Process.Do(func() {
 		d.lastDial++
 		dial.Number, d.dials[d.lastDial] = d.lastDial, dialed
@@ -99,11 +99,14 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		var reply *volumepb.Reply
 		err := d.admit(source, access, q)
 		if err == nil {
-			reply, err = d.driver(q.Synchronous).Serve(conn, q, hold)
+			reply, err = d.execute(conn, q, hold)
 		}
 
 		if reply == nil {
 			reply = &volumepb.Reply{}
+		}
+		if volume.ReadsFiles(q) {
+			reply.Notes = nil // the client would take the volume's events for omissions
 		}
 		if omitted, ok := errors.AsType[*snapshot.Omissions](err); ok { // the archive is still worth keeping
 			reply.Notes = append(reply.Notes, &volumepb.Note{Text: omitted.Error()})
@@ -129,6 +132,26 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 	}
 }
 
+// execute answers a request that has been admitted.
+func (d *Daemon) execute(conn *volumepb.Conn, q *volumepb.Request, hold func(release func())) (*volumepb.Reply, error) {
+	switch q.Operation {
+	case volumepb.Operation_OPERATION_CANCEL:
+		d.transfers.cancel(q.Group)
+		return nil, nil
+	case volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_RESTORE, volumepb.Operation_OPERATION_IMPORT:
+		if q.Transfer != "" {
+			return d.transfers.serve(conn, q)
+		}
+		d.transfers.cancel(q.Group) // it would overwrite the result of this request
+	}
+
+	reply, err := d.driver(q.Synchronous).Serve(conn, q, hold)
+	if reply != nil && q.Operation == volumepb.Operation_OPERATION_HISTORY {
+		reply.Transferring = d.transfers.isUnfinished(q.Group)
+	}
+	return reply, err
+}
+
 // admit audits a request, and returns the reason why it is refused.
 func (d *Daemon) admit(source audit.Source, access *volumepb.Connect, q *volumepb.Request) error {
 	if !d.driver(q.Synchronous).MayHave(q.Group) {
@@ -137,6 +160,9 @@ func (d *Daemon) admit(source audit.Source, access *volumepb.Connect, q *volumep
 
 	// The backups of every few minutes would push all else out of the journal.
 	subject := fmt.Sprintf("volume %.80s: %v", q.Group, q.Operation)
+	if q.Transfer != "" {
+		subject += fmt.Sprintf(" %.300q", q.Transfer)
+	}
 	if volume.IsByOperator(q) && !isScheduledBackup(q) {
 		d.host.Process.Audit.Record(source, subject, "requested")
 		d.host.Process.Audit.Flush()

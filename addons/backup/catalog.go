@@ -34,8 +34,9 @@ const (
 	tagBackup      = "backup="
 	tagStarted     = "started=" // RFC 3339
 	tagRequested   = "requested"
+	tagSuperseded  = "superseded" // see entry.isSuperseded
 	tagProject     = "project="
-	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM:DISK_SIZE:SEGMENT_BYTES
+	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM:DISK_SIZE:SEGMENT_BYTES:VOLUME_ID:PROMOTIONS
 	tagMissing     = "missing="
 	tagNeeds       = "needs="       // PROJECT:NAME, where NAME is one of its volumes or missing workloads
 	tagRestored    = "restored="    // see api.Backup.Restored
@@ -65,6 +66,15 @@ type link struct {
 	origin   *entry    // has its archive or its checkpoint
 	spent    uint64    // the bytes of its differences
 	verified time.Time // when a full backup of the volume was last read, or zero
+}
+
+// download returns api.BackupVolume.Download. A base is read with the segments that have been replaced since.
+func (l link) download(v api.BackupVolume) uint64 {
+	extra := l.origin.checkpoint.outdated + l.spent
+	if extra == 0 {
+		return 0
+	}
+	return max(v.Bytes, l.origin.checkpoint.Bytes) + extra
 }
 
 // idSize is the number of random bytes in the ID of an entry.
@@ -114,20 +124,20 @@ func (s snapshot) timeOf(prefix string) time.Time {
 }
 
 func volumeTag(v api.BackupVolume, l link) string {
-	return fmt.Sprintf("%s%s:%d:%s:%d:%d:%s:%s:%d:%d", tagVolume, v.Name, v.Bytes, v.Content, v.Time.UnixNano(), v.Added,
-		l.piece, l.from, v.DiskSize, l.segmentBytes)
+	return fmt.Sprintf("%s%s:%d:%s:%d:%d:%s:%s:%d:%d:%s:%d", tagVolume, v.Name, v.Bytes, v.Content, v.Time.UnixNano(), v.Added,
+		l.piece, l.from, v.DiskSize, l.segmentBytes, v.Generation.Volume, v.Generation.Promotions)
 }
 
 // parseVolumeTag reverses volumeTag. A volume with a malformed tag has no piece, and so counts as lost.
 func parseVolumeTag(text string) (api.BackupVolume, link) {
-	fields := append(strings.Split(text, ":"), make([]string, 8)...)
+	fields := append(strings.Split(text, ":"), make([]string, 10)...)
 	number := func(field int) int64 {
 		n, _ := strconv.ParseInt(fields[field], 10, 64)
 		return n
 	}
 
 	v := api.BackupVolume{Name: fields[0], Bytes: uint64(number(1)), Content: fields[2], Time: time.Unix(0, number(3)).UTC(),
-		Added: uint64(number(4)), DiskSize: number(7)}
+		Added: uint64(number(4)), DiskSize: number(7), Generation: api.Generation{Volume: fields[9], Promotions: uint64(number(10))}}
 	return v, link{piece: piece(fields[5]), from: fields[6], segmentBytes: min(uint64(number(8)), v.Added)}
 }
 
@@ -138,6 +148,8 @@ type entry struct {
 	definitions string          // see tagDefinitions
 	images      []string        // see tagImages
 	needs       []string        // see tagNeeds
+	// isSuperseded is set if its host had an earlier generation of a volume than the repository.
+	isSuperseded bool
 
 	snapshots   map[string]string // IDs by file name
 	interrupted bool              // it is not a finished backup
@@ -167,6 +179,9 @@ func (e *entry) tags() []string {
 	tags := []string{tagBackup + e.ID, timeTag(tagStarted, e.Time), tagDefinitions + e.definitions}
 	if e.Requested {
 		tags = append(tags, tagRequested)
+	}
+	if e.isSuperseded {
+		tags = append(tags, tagSuperseded)
 	}
 
 	for _, project := range e.Projects {
@@ -244,12 +259,17 @@ func parseCatalog(listing []byte) (catalog, error) {
 
 	for _, e := range c {
 		e.noteLostVolumes(entries)
-		e.Incomplete = e.incompleteProjects()
 	}
 
 	slices.SortFunc(c, func(a, b *entry) int {
 		return cmp.Or(b.Time.Compare(a.Time), b.Finished.Compare(a.Finished), cmp.Compare(a.ID, b.ID))
 	})
+
+	c.dropSuperseded()
+	for _, e := range c {
+		e.Incomplete = e.incompleteProjects()
+	}
+
 	c.applyFindings(originals)
 	return c, nil
 }
@@ -261,6 +281,7 @@ func (e *entry) describe(last snapshot) {
 	e.Time = last.timeOf(tagStarted)
 
 	e.Requested = slices.Contains(last.Tags, tagRequested)
+	e.isSuperseded = slices.Contains(last.Tags, tagSuperseded)
 	e.Projects = last.values(tagProject)
 	e.Missing = last.values(tagMissing)
 	e.definitions = strings.Join(last.values(tagDefinitions), "")
@@ -314,6 +335,7 @@ func (e *entry) noteLostVolumes(byID map[string]*entry) {
 	var intact []api.BackupVolume
 	for _, v := range e.Volumes {
 		if e.completeLink(v.Name, byID) {
+			v.Download = e.links[v.Name].download(v)
 			intact = append(intact, v)
 		} else {
 			e.Missing = append(e.Missing, v.Name)

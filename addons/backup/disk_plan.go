@@ -256,6 +256,9 @@ func (j *job) unusedUpload(c *capture) state {
 	}
 
 	s := states[0]
+	if s.Generation != c.Generation {
+		return state{} // an old owner may have uploaded it
+	}
 	if s.in.Time.Before(j.requestedAt) || s.Time.Before(c.last.Time) || !j.isNews(c, s) {
 		return state{}
 	}

@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 )
 
@@ -35,14 +36,17 @@ func loadManifest(ctx context.Context, from storage, e *entry) (m manifest, err 
 	return m, err
 }
 
-// dumpDisk writes the disk image of a volume in a backup as a stream of package blocks. With salvages, it does
-// without the data that a repair has removed.
-func dumpDisk(ctx context.Context, from storage, known catalog, backup *entry, volume string, salvages bool, to io.Writer) error {
+// dumpDisk sends the disk image of a transfer as a stream of package blocks.
+func dumpDisk(ctx context.Context, from storage, known catalog, t api.Transfer, sums *remainders, receiver io.ReadWriter) error {
+	backup, volume := known.byID()[t.Backup], t.Source
 	state, _ := backup.Volume(volume)
 	pieces := backup.chain(volume, known.byID())
-	stream := blocks.NewWriter(to, state.DiskSize)
+
+	stream := blocks.NewWriter(receiver, state.DiskSize)
 	a := newAssembler(volume, state.DiskSize, stream.Put)
-	if salvages {
+	a.offer = stream.Offer
+	a.remainders = sums
+	if t.Salvage {
 		a.lose = stream.Lose
 	}
 
@@ -69,6 +73,10 @@ type assembler struct {
 	lose    func(blocks.Range) error              // as blocks.Writer.Lose; nil unless this is a salvage
 	decided blocks.Set
 	buffer  []byte
+
+	// These are nil in a check, which must read everything.
+	offer      func([]blocks.Offer, blocks.Set) ([]int64, error) // as blocks.Writer.Offer
+	remainders *remainders
 }
 
 func newAssembler(volume string, size int64, put func(int64, []byte) error) *assembler {
@@ -89,19 +97,51 @@ func (a *assembler) run(ctx context.Context, from storage, known catalog, differ
 		return err
 	}
 
-	var parts []*entry
 	byID := known.byID()
 	for _, id := range segments.parts() {
-		parts = append(parts, byID[id])
+		wanted := segments.where(func(_ int64, s segment) bool { return s.part == id })
+		if err := a.skipPresent(wanted); err != nil {
+			return err
+		}
+		if len(wanted) == 0 {
+			continue
+		}
+
+		err := eachFile(ctx, from, []*entry{byID[id]}, segmentsFile, func(_ *entry, file io.Reader) error {
+			if a.lose != nil {
+				return a.salvagePart(file, wanted)
+			}
+			return a.readPart(file, wanted)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// skipPresent removes the segments that the receiver has, and those that the differences have replaced.
+func (a *assembler) skipPresent(wanted manifest) error {
+	if a.offer == nil {
+		return nil
 	}
 
-	return eachFile(ctx, from, parts, segmentsFile, func(part *entry, file io.Reader) error {
-		wanted := segments.where(func(_ int64, s segment) bool { return s.part == part.ID })
-		if a.lose != nil {
-			return a.salvagePart(file, wanted)
+	var offers []blocks.Offer
+	for _, offset := range wanted.offsets() {
+		sum, isKnown := a.remainders.find(wanted[offset].sum, a.decided.Bitmap(offset))
+		switch {
+		case len(blocks.Segment(offset).Where(a.isUndecided)) == 0:
+			delete(wanted, offset)
+		case isKnown:
+			offers = append(offers, blocks.Offer{Offset: offset, Sum: sum})
 		}
-		return a.readPart(file, wanted)
-	})
+	}
+
+	skipped, err := a.offer(offers, a.decided)
+	for _, offset := range skipped {
+		delete(wanted, offset)
+	}
+	return err
 }
 
 func (a *assembler) readDifference(file io.Reader) error {
@@ -138,7 +178,7 @@ func (a *assembler) readPart(file io.Reader, wanted manifest) error {
 		offset, sum, err := parseMemberName(header.Name)
 		if s, isWanted := wanted[offset]; err == nil && isWanted && s.sum == sum {
 			delete(wanted, offset)
-			err = a.take(archive, header)
+			err = a.takeSegment(archive, header, sum)
 		}
 		if err != nil {
 			return err
@@ -156,6 +196,19 @@ func (a *assembler) take(archive io.Reader, header *tar.Header) error {
 	place, data, err := readMember(archive, header, a.buffer)
 	if err != nil {
 		return err
+	}
+	return a.pass(place, data)
+}
+
+// takeSegment is like take for a member of a part, which has the given hash.
+func (a *assembler) takeSegment(archive io.Reader, header *tar.Header, sum checksum) error {
+	place, data, err := readMember(archive, header, a.buffer)
+	if err != nil {
+		return err
+	}
+
+	if excluded := a.decided.Bitmap(place.Offset); excluded != nil && a.remainders != nil {
+		a.remainders.add(sum, excluded, blocks.SumExcept(data, excluded))
 	}
 	return a.pass(place, data)
 }

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -26,6 +27,7 @@ type memoryStorage struct {
 	now       time.Time
 	snapshots []snapshot
 	files     map[string][]byte // by the ID of the snapshot
+	partsRead int
 }
 
 func (m *memoryStorage) list(context.Context) (catalog, error) {
@@ -50,8 +52,11 @@ func (m *memoryStorage) save(ctx context.Context, cluster, file string, tags []s
 	return uint64(content.Len()), nil
 }
 
-func (m *memoryStorage) dump(_ context.Context, id, _ string, to io.Writer) error {
+func (m *memoryStorage) dump(_ context.Context, id, file string, to io.Writer) error {
 	m.mutex.Lock()
+	if file == segmentsFile {
+		m.partsRead++
+	}
 	content := m.files[id]
 	m.mutex.Unlock()
 
@@ -70,11 +75,12 @@ const testSegments = 5
 
 // testVolume is a synchronous volume.
 type testVolume struct {
-	bytes     uint64 // the size that it reports
-	name      string
-	present   testImage
-	snapshots map[string]testImage // the trusted ones, by content
-	newest    string
+	bytes      uint64 // the size that it reports
+	name       string
+	present    testImage
+	snapshots  map[string]testImage // the trusted ones, by content
+	newest     string
+	generation api.Generation
 
 	unlisted     map[int64]bool // the blocks that its lists of changes leave out
 	beforeRead   func() error   // may be nil
@@ -154,20 +160,22 @@ func (d testDisk) hash(offsets []int64) (sums []checksum, _ error) {
 type diskFixture struct {
 	t *testing.T
 	*testVolume
-	volumes  []*testVolume
-	storage  *memoryStorage
-	uploader uploader
-	schedule schedule
-	now      time.Time
-	large    uint64               // replaces largeDifference, unless it is 0
-	stalled  chan struct{}        // if set, checkpoints wait until it is closed, and backups do not wait for them
-	saved    map[string]testImage // the first volume's data, by backup
+	directory string
+	volumes   []*testVolume
+	storage   *memoryStorage
+	uploader  uploader
+	schedule  schedule
+	now       time.Time
+	large     uint64               // replaces largeDifference, unless it is 0
+	stalled   chan struct{}        // if set, checkpoints wait until it is closed, and backups do not wait for them
+	saved     map[string]testImage // the first volume's data, by backup
 }
 
 func newDiskFixture(t *testing.T) *diskFixture {
 	f := &diskFixture{t: t, storage: &memoryStorage{files: map[string][]byte{}}, saved: map[string]testImage{}}
 	f.schedule = schedule{policy: defaultPolicy, cluster: "c"}
 	f.now = time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
+	f.directory = t.TempDir()
 	f.testVolume = f.addVolume(testSegments)
 	return f
 }
@@ -210,6 +218,7 @@ func (f *diskFixture) backUp(after time.Duration) *job {
 		c := &capture{trusted: map[string]bool{}}
 		c.BackupVolume = api.BackupVolume{Name: v.name, Content: v.newest, Time: f.now, DiskSize: testSegments * blocks.SegmentSize}
 		c.Bytes = v.bytes
+		c.Generation = v.generation
 		for content := range v.snapshots {
 			c.trusted[content] = true
 		}
@@ -265,17 +274,54 @@ func (f *diskFixture) restore(id string) (testImage, error) {
 		return nil, err
 	}
 
-	var stream bytes.Buffer
-	dumpErr := dumpDisk(f.t.Context(), f.storage, known, known.byID()[id], f.name, false, &stream)
-
 	image := testImage{}
-	_, err := blocks.Read(&stream, testSegments*blocks.SegmentSize, func(offset int64, data []byte) error {
-		for at := 0; at < len(data); at += blocks.Size {
-			image[offset+int64(at)] = data[at]
-		}
-		return nil
-	})
-	return image, errors.Join(err, dumpErr)
+	return image, f.transfer(api.Transfer{Backup: id}, image, blocks.Receiver{})
+}
+
+func (image testImage) ReadAt(p []byte, offset int64) (int, error) {
+	return copy(p, image.bytes(blocks.Range{Offset: offset, Length: int64(len(p))})), nil
+}
+
+func (image testImage) put(offset int64, data []byte) error {
+	for at := 0; at < len(data); at += blocks.Size {
+		image[offset+int64(at)] = data[at]
+	}
+	return nil
+}
+
+// transfer restores a backup of the first volume over an image. The receiver may have Lost and Put.
+func (f *diskFixture) transfer(t api.Transfer, image testImage, to blocks.Receiver) error {
+	t.Source = f.name
+	to.Size, to.Present = testSegments*blocks.SegmentSize, image
+	if to.Put == nil {
+		to.Put = image.put
+	}
+
+	sums := openRemainders(f.directory)
+	defer sums.close()
+
+	stream, output := io.Pipe()
+	input, answer := io.Pipe()
+	answers := make(answerQueue, blocks.OffersMax)
+	go func() {
+		answers.fill(bufio.NewReader(input))
+		close(answers)
+	}()
+
+	dumped := make(chan error)
+	go func() {
+		err := dumpDisk(f.t.Context(), f.storage, f.catalog(), t, sums, duplex{answers, output})
+		output.Close()
+		dumped <- err
+	}()
+
+	covered, err := to.Read(duplex{stream, answer})
+	stream.Close()
+	answer.Close()
+	if err == nil {
+		maps.DeleteFunc(image, func(offset int64, _ byte) bool { return covered.Lacks(blocks.Range{Offset: offset}) })
+	}
+	return errors.Join(err, <-dumped)
 }
 
 func (f *diskFixture) expectRestorable(id string) {

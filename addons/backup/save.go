@@ -160,6 +160,9 @@ func (j *job) run(ctx context.Context) error {
 	j.Cluster = status.Cell.Cluster
 	j.catalog = j.catalog.of(j.Cluster, j.Time)
 	captures := j.captureAll(ctx, status, definitions)
+	if err := j.refuseSuperseded(captures); err != nil {
+		return err
+	}
 	if err := j.plan(ctx, captures, j.destinationID(status.Cell.ID)); err != nil {
 		return err
 	}
@@ -304,6 +307,7 @@ func (j *job) capture(ctx context.Context, c *capture, last state, destination u
 	}
 
 	c.volume, c.last = v, last
+	c.Generation = v.Generation
 	if c.isDisk() { // its snapshot reads no data, so a volume that takes longer is stuck, and must not hold up the others
 		ctx, cancel = context.WithTimeout(ctx, diskTimeout)
 		defer cancel()
@@ -564,7 +568,9 @@ func (j *job) noteRestored(definitions []definition) {
 
 // repeats reports whether a scheduled backup would add nothing to the previous one.
 func (j *job) repeats(previous *entry) bool {
-	isSame := func(a, b api.BackupVolume) bool { return a.Name == b.Name && a.Content == b.Content && a.Added == 0 }
+	isSame := func(a, b api.BackupVolume) bool {
+		return a.Name == b.Name && a.Content == b.Content && a.Generation == b.Generation && a.Added == 0
+	}
 	isRequired := j.Full || j.Requested
 	if isRequired || !j.isComplete() || !previous.isComplete() {
 		return false

@@ -67,7 +67,8 @@ type schedule struct {
 	completing task
 
 	listing, saving, maintenance, reading task
-	hasSavedLast                          bool // the last work was an attempt at a backup, and not maintenance
+	hasSavedLast                          bool      // the last work was an attempt at a backup, and not maintenance
+	attempted                             time.Time // when this host last began a backup, or zero
 	fsckNotBefore                         time.Time
 	postponedSince                        time.Time // when maintenance first had to wait, or zero
 	withoutTurnSince                      time.Time // since when this host has waited in vain for its turn, or zero
@@ -129,6 +130,9 @@ func (s *schedule) due(now time.Time) time.Time {
 		return time.Time{}
 	case last.ID == "":
 		return s.busySince.Add(min(s.policy.Every, firstDelay))
+	case s.catalog.of(s.cluster, now).newest(isAny).isSuperseded:
+		// Two sides of a split are making backups, and that one does not stand in for this host's.
+		return s.after(cmp.Or(s.attempted, s.busySince))
 	}
 	return s.after(last.Time)
 }

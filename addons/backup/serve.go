@@ -14,13 +14,14 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/blocks"
 )
 
 const (
 	requestsMax = 8 // served at once
 	// clientTimeout limits how long a client may take to send its request, and to close the stream after the reply.
 	clientTimeout = time.Minute
-	argumentMax   = 256
+	argumentMax   = 512
 )
 
 // accept serves the requests that arrive through meshd until ctx is cancelled.
@@ -58,16 +59,18 @@ func (u *unit) acceptOne(ctx context.Context) error {
 	}
 
 	timeout.Stop()
+	answers := make(answerQueue, blocks.OffersMax)
 	go func() {
-		_, _ = input.ReadByte() // the client sends nothing more, so this returns when it closes the stream
+		answers.fill(input)
 		cancel(nil)
+		close(answers)
 	}()
 
 	reply := watchProgress(frameWriter{stream}, cancel)
 	defer reply.timer.Stop()
 
 	last := api.AppendReply(nil, nil)
-	if err := u.answer(ctx, name, string(argument), reply); err != nil {
+	if err := u.answer(ctx, name, string(argument), reply, answers); err != nil {
 		last = api.AppendError(nil, api.ErrorIO, err.Error())
 	}
 
@@ -96,6 +99,34 @@ func (u *unit) awaitRequest(ctx context.Context) (*api.Stream, *bufio.Reader, st
 	return stream, input, strings.TrimSpace(string(line)), nil
 }
 
+// answerQueue has the bytes that follow a request. They are read at once, so that the end of the stream is noticed.
+type answerQueue chan byte
+
+// fill returns when the client closes the stream, or sends more than it can have been asked for.
+func (q answerQueue) fill(input io.ByteReader) {
+	for {
+		answer, err := input.ReadByte()
+		if err != nil || len(q) == cap(q) {
+			return
+		}
+		q <- answer
+	}
+}
+
+func (q answerQueue) Read(p []byte) (int, error) {
+	answer, isOpen := <-q
+	if !isOpen {
+		return 0, io.EOF
+	}
+	return copy(p, []byte{answer}), nil
+}
+
+// duplex joins the two directions of a transfer.
+type duplex struct {
+	io.Reader
+	io.Writer
+}
+
 // frameWriter writes the payload of a reply.
 type frameWriter struct{ to io.Writer }
 
@@ -108,7 +139,7 @@ func (w frameWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (u *unit) answer(ctx context.Context, name, argument string, reply *progressWriter) error {
+func (u *unit) answer(ctx context.Context, name, argument string, reply *progressWriter, answers io.Reader) error {
 	switch name {
 	case api.BackupList:
 		c, err := u.list(ctx)
@@ -141,15 +172,17 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 			return err
 		}
 		return json.NewEncoder(reply).Encode(e.definitions)
-	case api.BackupRead, api.BackupChain, api.BackupSalvage:
-		err := u.read(ctx, name, argument, reply)
-		if ctx.Err() == nil {
-			u.suspect(err)
-		}
-		return err
+	case api.BackupRead:
+		id, file, _ := strings.Cut(argument, "/")
+		return u.readFile(ctx, id, file, reply)
 	}
 
-	return fmt.Errorf("the request %.40q is unknown", name)
+	// meshd has compared only the name of the stream with the signed transfers.
+	t, err := api.ParseTransfer(argument)
+	if err != nil || t.StreamName() != name {
+		return fmt.Errorf("the request %.40q is unknown", name)
+	}
+	return u.transfer(ctx, t, duplex{answers, reply})
 }
 
 // request has the worker make a backup, which continues if ctx is cancelled. Each second in which that backup or the one
@@ -183,8 +216,8 @@ func (u *unit) request(ctx context.Context, isFull bool, progress io.Writer) (ap
 	}
 }
 
-// read serves api.BackupRead, api.BackupChain and api.BackupSalvage. Only the catalog's own names reach restic.
-func (u *unit) read(ctx context.Context, request, argument string, to io.Writer) error {
+// withBackup passes read a catalog that has a backup, and keeps the hosts from pruning meanwhile.
+func (u *unit) withBackup(ctx context.Context, id string, read func(catalog) error) error {
 	var known catalog
 	u.update(func(s *schedule, _ time.Time) {
 		known = s.catalog
@@ -192,7 +225,6 @@ func (u *unit) read(ctx context.Context, request, argument string, to io.Writer)
 	})
 	defer u.update(func(*schedule, time.Time) { u.readers-- })
 
-	id, name, _ := strings.Cut(argument, "/")
 	if _, err := known.get(id); err != nil { // another host may have just made it
 		known, err = u.list(ctx)
 		if err != nil {
@@ -200,21 +232,39 @@ func (u *unit) read(ctx context.Context, request, argument string, to io.Writer)
 		}
 	}
 
+	err := read(known)
+	if ctx.Err() == nil {
+		u.suspect(err)
+	}
+	return err
+}
+
+// readFile serves api.BackupRead. Only the catalog's own names reach restic.
+func (u *unit) readFile(ctx context.Context, id, name string, to io.Writer) error {
 	slog.Info("reading a backup", "id", id, "file", name)
-	if request != api.BackupRead {
-		pieces, err := known.findChain(id, name)
+	return u.withBackup(ctx, id, func(known catalog) error {
+		snapshotID, file, err := known.find(id, name)
 		if err != nil {
 			return err
 		}
-		if pieces[0].isUploaded() {
-			return dumpDisk(ctx, u.repository, known, known.byID()[id], name, request == api.BackupSalvage, to)
-		}
-		return dumpChain(ctx, u.repository, pieces, name, to)
-	}
+		return u.repository.dump(ctx, snapshotID, file, to)
+	})
+}
 
-	snapshotID, file, err := known.find(id, name)
-	if err != nil {
-		return err
-	}
-	return u.repository.dump(ctx, snapshotID, file, to)
+// transfer serves api.BackupTransfer.
+func (u *unit) transfer(ctx context.Context, t api.Transfer, receiver io.ReadWriter) error {
+	slog.Info("reading a backup", "id", t.Backup, "volume", t.Source, "target", t.Target)
+	return u.withBackup(ctx, t.Backup, func(known catalog) error {
+		pieces, err := known.findChain(t.Backup, t.Source)
+		if err != nil {
+			return err
+		}
+		if !pieces[0].isUploaded() {
+			return dumpChain(ctx, u.repository, pieces, t.Source, receiver)
+		}
+
+		sums := openRemainders(u.repository.directory)
+		defer sums.close()
+		return dumpDisk(ctx, u.repository, known, t, sums, receiver)
+	})
 }

@@ -376,6 +376,7 @@ func (u *unit) save(ctx context.Context, isNew, hasTurn bool, o order) (api.Back
 		j.isUploadElsewhere = s.isUploadElsewhere(now)
 		j.catalog = s.catalog
 		maps.Copy(j.distrusted, s.distrusted)
+		s.attempted = now
 		hasFailed = s.saving.failure != nil
 	})
 

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 )
 
@@ -160,20 +161,13 @@ func TestASalvageLosesOnlyWhatItAnnounces(t *testing.T) {
 			t.Errorf("%+v: the file passes as intact", cut)
 		}
 
-		var stream bytes.Buffer
-		if err := dumpDisk(t.Context(), f.storage, known, backup, f.name, true, &stream); err != nil {
-			t.Fatal(err)
+		salvage := api.Transfer{Backup: backup.ID, Salvage: true}
+		if f.transfer(salvage, testImage{}, blocks.Receiver{}) == nil {
+			t.Errorf("%+v: an ordinary restore accepts the loss", cut)
 		}
 
 		image, lost := testImage{}, blocks.Set{}
-		visit := func(offset int64, data []byte) error {
-			image[offset] = data[0]
-			return nil
-		}
-		if _, err := blocks.Read(bytes.NewReader(stream.Bytes()), testSegments*blocks.SegmentSize, visit); err == nil {
-			t.Errorf("%+v: an ordinary restore accepts the loss", cut)
-		}
-		_, err := blocks.ReadSalvaged(&stream, testSegments*blocks.SegmentSize, lost, visit)
+		err := f.transfer(salvage, image, blocks.Receiver{Lost: lost})
 
 		wrong := maps.Clone(f.present)
 		maps.DeleteFunc(wrong, func(offset int64, value byte) bool {

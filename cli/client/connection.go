@@ -68,6 +68,7 @@ type Session struct {
 
 	transaction  *transaction // see atomically
 	hasCompacted bool
+	isLost       bool   // Persist has given up
 	changeIndex  uint64 // see AwaitChange
 }
 

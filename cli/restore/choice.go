@@ -28,7 +28,8 @@ type choice struct {
 	acceptsDamage bool // see volumes.Source
 }
 
-func (c *choice) register(command *cobra.Command) {
+// Register implements volumes.Finder.
+func (c *choice) Register(command *cobra.Command) {
 	command.Flags().StringVar(&c.atText, "at", "", AtUsage)
 	command.Flags().StringVar(&c.from, "from", "", "use this `BACKUP` of \"colloid backups ls\", or the "+latest)
 	command.Flags().StringVar(&c.cell, "cell", "", "use the backup destination of this `HOST` (default: the connected host, if it has a destination)")
@@ -180,7 +181,7 @@ func (c choice) findBackup(ctx context.Context, s *client.Session, status *api.S
 func stateOf(b api.Backup, cell string) State {
 	st := State{Time: b.Time, Backup: &b, Volumes: map[string]VolumeState{}}
 	for _, v := range b.Volumes {
-		source := volumes.Source{Volume: v.Name, Backup: b.ID, Cell: cell}
+		source := volumes.BackupSource(b.ID, v, cell)
 		st.Volumes[v.Name] = VolumeState{Source: source, Time: cmp.Or(v.Time, b.Time), Bytes: v.Bytes}
 	}
 	return st

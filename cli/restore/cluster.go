@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,11 +20,29 @@ import (
 
 // sessionCluster implements restoreCluster.
 type sessionCluster struct {
-	session *client.Session
-	timeout time.Duration // of each wait
+	session  *client.Session
+	timeout  time.Duration // of each wait
+	persists bool          // the restore may take hours, so it outlasts its connection
+	ticket   uint64        // see volumes.Target
 
-	registers  *client.Registers // as last read
-	incomplete bool              // some files were restored without all their attributes
+	released   map[string]*deploy.Deployment // by project
+	registers  *client.Registers             // as last read
+	incomplete bool                          // some files were restored without all their attributes
+}
+
+func (c *sessionCluster) persist(ctx context.Context, step func() error) error {
+	if !c.persists {
+		return step()
+	}
+	return c.session.Persist(ctx, c.timeout, step)
+}
+
+func (c *sessionCluster) record(p *restorePlan, outcome workload.RestorePhase) error {
+	d, err := p.record(c.session, outcome)
+	if err == nil {
+		c.released[p.Project] = d
+	}
+	return err
 }
 
 func (c *sessionCluster) read(keys []string) (_ map[string][]*workload.Spec, err error) {
@@ -162,6 +181,10 @@ func findInstances(status *api.Status, keys []string) (running, unreachable []st
 func (p *restorePlan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
 	t := volumes.Target{Name: v.Name, Directories: v.Directories, NoUndo: v.NoUndo, Timeout: timeout}
 	t.Label = volumes.Label{ID: p.Saved.ID, Release: p.Release}
+	if v.IsNew { // not even going back changes such a volume, so any later command can take the result
+		t.IsNew = true
+		t.Ticket = p.ID
+	}
 	if v.isUndo {
 		t.Label.Release = p.Saved.Release
 	}
@@ -249,9 +272,43 @@ func countUnreachable(status *api.Status, volume string) (count int) {
 	return count
 }
 
+// queueTimeout limits how long new volumes that get no host delay the others.
+const queueTimeout = 30 * time.Second
+
+func (c *sessionCluster) queue(ctx context.Context, plans []*restorePlan, check func(*restorePlan) error) {
+	began := time.Now()
+	for _, p := range plans {
+		for _, v := range p.Volumes {
+			if !v.IsNew || v.Source.Backup == "" {
+				continue
+			}
+
+			target := p.targetOf(v, c.timeout)
+			target.Check = func() error { return check(p) }
+			try := func() (bool, error) {
+				status, err := c.session.Status(false)
+				if err != nil {
+					return false, err
+				}
+				return target.Queue(ctx, c.session, status, v.Source)
+			}
+
+			err := c.persist(ctx, func() error { return c.session.Await(ctx, client.Within(max(1, queueTimeout-time.Since(began)), try)) })
+			if err != nil && ctx.Err() == nil {
+				c.session.App.Talk("warning: the download for volume %s begins only if this command keeps running: %v", v.Name, err)
+			}
+		}
+	}
+}
+
+func (c *sessionCluster) cancel(ctx context.Context, p *restorePlan, v VolumeChange) error {
+	return exit.Wrap("stop the download of "+v.Source.String(), p.targetOf(v, c.timeout).Cancel(ctx, c.session))
+}
+
 func (c *sessionCluster) replace(ctx context.Context, p *restorePlan, v VolumeChange, check func() error) error {
 	target := p.targetOf(v, c.timeout)
 	target.Check = check
+	target.Ticket = cmp.Or(target.Ticket, c.ticket)
 
 	err := target.Restore(ctx, c.session, v.Source)
 	if volumes.IsDropped(err) {
@@ -273,10 +330,10 @@ func describeSource(v VolumeChange) string {
 }
 
 // attend keeps the cluster from raising an alarm about held projects, until stop is called.
-func attend(ctx context.Context, dialer api.Dialer, plans []*restorePlan) (stop func()) {
+func attend(ctx context.Context, a *client.App, plans []*restorePlan) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	beat := func() (bool, error) {
-		cell, err := dialer.Client()
+		cell, err := a.Dial()
 		if err != nil {
 			return false, nil // the alarm is raised too early, which is harmless
 		}
@@ -284,7 +341,7 @@ func attend(ctx context.Context, dialer api.Dialer, plans []*restorePlan) (stop 
 		defer context.AfterFunc(ctx, func() { cell.Close() })()
 
 		for _, p := range plans {
-			_, _ = cell.Do(api.CodeAttendRestore, []byte(p.Project))
+			_, _ = cell.Client.Do(api.CodeAttendRestore, []byte(p.Project))
 		}
 		return false, nil
 	}

@@ -77,7 +77,9 @@ project cannot be restored, the command restores the others, names that project,
 If a restore, a rollback with data or a copy is interrupted, the project stays stopped and an alarm is raised. Use
 --finish to complete the operation, or --abort to return to the data and services from before it.
 
-The data of a backup passes through your machine. For large volumes, run the command on a host.`,
+The hosts download a backup themselves, and go on if your machine disconnects. An interrupted download resumes. Each
+project starts as soon as its own data is back, the smallest first. Only this command starts the projects, so run it
+again with --finish if it has ended early. If the host that reads the backup is lost, add --cell to name another.`,
 		Example: "  colloid restore shop --at 2h\n  colloid restore shop --from 3f9a1c0b72de\n  colloid restore --all\n" +
 			"  colloid restore shop --finish",
 		Args:              cobra.MaximumNArgs(1),
@@ -101,7 +103,7 @@ The data of a backup passes through your machine. For large volumes, run the com
 		},
 	}
 
-	r.register(command)
+	r.Register(command)
 	r.dataFlags.addTo(command)
 	flags := command.Flags()
 	flags.BoolVar(&all, "all", false, "restore all projects, from a backup")
@@ -143,6 +145,7 @@ func Lost(ctx context.Context, s *client.Session, backup, cell string, yes bool)
 		if slices.ContainsFunc(i.plans, hasOtherSource) {
 			outcome = workload.RestoreUndone
 		}
+		i.readThrough(r.unit.Cell)
 		r.resume(i, outcome)
 	}
 
@@ -167,6 +170,16 @@ func (r *restoreRun) endInterrupted(abort bool) error {
 	outcome := workload.RestoreDone
 	if abort {
 		outcome = workload.RestoreUndone
+	}
+
+	if r.cell != "" {
+		unit, err := backups.FindUnit(r.ctx, r.session, r.cell)
+		if err != nil {
+			return err
+		}
+		for _, i := range interrupted {
+			i.readThrough(unit.Cell)
+		}
 	}
 
 	for _, i := range interrupted {
@@ -215,7 +228,9 @@ func (r *restoreRun) run() error {
 	}
 
 	for _, p := range w.selections {
-		r.results.try(p.Project, func() error { return r.loadImages(p) })
+		r.results.try(p.Project, func() error {
+			return r.session.Persist(r.ctx, r.options.Timeout, func() error { return r.loadImages(p) })
+		})
 	}
 	r.begin(w.restores...)
 
@@ -365,6 +380,7 @@ func (r *restoreRun) planSelection(w *work, p *selection, now cluster) error {
 	}
 
 	planned.plan.StartsLast = slices.ContainsFunc(p.State.Definitions, func(d api.BackupDefinition) bool { return d.Unsatisfied })
+	_, planned.plan.IsOlder = r.sources.older[p.Project]
 	w.restores = append(w.restores, planned)
 	w.selections = append(w.selections, p)
 

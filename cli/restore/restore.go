@@ -11,7 +11,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"colloid.net/cli/client"
@@ -30,7 +29,7 @@ type Options struct {
 	Timeout time.Duration // of each wait; 0 means none
 }
 
-// batch restores some projects together. No workload starts before the data of all projects is in place or has failed.
+// batch restores some projects together. Each starts once its own data is in place.
 type batch struct {
 	ctx     context.Context
 	session *client.Session
@@ -47,26 +46,19 @@ func newBatch(ctx context.Context, s *client.Session, options Options) *batch {
 
 // begin carries out new plans, and returns once their workloads are released.
 func (b *batch) begin(restores ...*Restore) {
-	var plans []*restorePlan
-	byPlan := map[*restorePlan]*Restore{}
-	for _, r := range restores {
-		plans = append(plans, r.plan)
-		byPlan[r.plan] = r
-	}
-
 	id := newRestoreID()
-	confirm := sync.OnceValue(func() error { return confirmWithPeers(b.session) })
-	for _, step := range []func(*Restore) error{
-		func(r *Restore) error { return r.verifySources(b.ctx, b.session, b.options.Timeout) },
-		func(r *Restore) error { return r.store(b.session, r.raiseID(id)) },
-		func(*Restore) error { return confirm() },
-	} {
-		b.results.each(plans, func(p *restorePlan) error {
-			if err := step(byPlan[p]); err != nil {
-				return exit.WithLine(err, "nothing was changed")
+	var plans []*restorePlan
+	for _, r := range restores {
+		r.plan.prepare = func() error {
+			if err := r.verifySources(b.ctx, b.session, b.options.Timeout); err != nil {
+				return err
 			}
-			return nil
-		})
+			if err := r.store(b.session, r.raiseID(id)); err != nil {
+				return err
+			}
+			return confirmWithPeers(b.session)
+		}
+		plans = append(plans, r.plan)
 	}
 
 	b.execute(plans, workload.RestoreDone)
@@ -197,24 +189,22 @@ func (r *Restore) checkUnchanged(s *client.Session) error {
 // execute takes steps 2 to 5, and records the releases.
 func (b *batch) execute(plans []*restorePlan, outcome workload.RestorePhase) {
 	plans = b.results.remaining(plans)
-	c := &sessionCluster{session: b.session, timeout: b.options.Timeout}
+	c := &sessionCluster{session: b.session, timeout: b.options.Timeout, ticket: newRestoreID(), released: b.released}
+	c.persists = slices.ContainsFunc(plans, (*restorePlan).readsBackup)
 	r := &procedure{cluster: c, plans: plans, outcome: outcome, run: rand.Uint32(), results: b.results}
 
-	stop := attend(b.ctx, b.session.Dialer, plans)
+	stop := attend(b.ctx, b.session.App, plans)
 	r.execute(b.ctx)
 	stop()
 	b.incomplete = b.incomplete || c.incomplete
 
 	for _, p := range plans {
-		if err := b.results[p.Project]; err != nil {
+		switch err := b.results[p.Project]; {
+		case err == nil || p.hasEnded:
+		case !p.hasBegun:
+			b.results[p.Project] = exit.WithLine(err, "nothing was changed")
+		default:
 			b.results[p.Project] = explainInterruption(err, p.Project, outcome)
-			continue
-		}
-
-		d, err := p.record(b.session, outcome)
-		b.results[p.Project] = err
-		if err == nil {
-			b.released[p.Project] = d
 		}
 	}
 }
@@ -301,6 +291,17 @@ func (p *restorePlan) report(a *client.App, outcome workload.RestorePhase) {
 // Interrupted is a restore that has begun, but not ended.
 type Interrupted struct{ plans []*restorePlan }
 
+// readThrough makes the restore read its backups through the unit of a cell.
+func (i Interrupted) readThrough(cell string) {
+	for _, p := range i.plans {
+		for k, v := range p.Volumes {
+			if v.Source.Backup != "" {
+				p.Volumes[k].Source.Cell = cell
+			}
+		}
+	}
+}
+
 // findInterrupted returns the restore that holds a project, with the other projects that it holds. For "" it returns all.
 // A project whose plan cannot be read fails.
 func (b *batch) findInterrupted(project string) ([]Interrupted, error) {
@@ -356,7 +357,7 @@ func readPlan(s *client.Session, project string, hold *workload.Spec) (*restoreP
 			return nil, host.Explain("read the plan for "+project, err)
 		}
 
-		p := &restorePlan{digest: sha256.Sum256(record.RestorePlan)}
+		p := &restorePlan{digest: sha256.Sum256(record.RestorePlan), hasBegun: true}
 		isGenuine := p.digest == hold.Restore.Plan && json.Unmarshal(record.RestorePlan, p) == nil
 		matchesHold := p.Project == project && p.ID == hold.RestoreID && p.From == hold.Restore.From
 		if !isGenuine || !matchesHold {

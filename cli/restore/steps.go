@@ -48,9 +48,15 @@ type restorePlan struct {
 	Release uint32 `json:"release,omitempty"`
 	// StartsLast is set if the project wanted more room than it had when its backup was made.
 	StartsLast bool `json:"starts_last,omitempty"`
+	// IsOlder is set if the project comes from an older backup than the others.
+	IsOlder bool `json:"older,omitempty"`
 
-	digest        [32]byte // of the stored form
-	isPartlySaved bool     // a volume had no complete data to save
+	digest        [32]byte     // of the stored form
+	prepare       func() error // takes step 1; nil if an earlier command has
+	hasBegun      bool         // some workloads may be held
+	hasData       bool         // an earlier run has completed step 3
+	hasEnded      bool         // all workloads are released
+	isPartlySaved bool         // a volume had no complete data to save
 }
 
 // VolumeChange is a volume group that gets other data.
@@ -97,6 +103,8 @@ func (p *restorePlan) revisions(outcome workload.RestorePhase) (map[string]*work
 
 // restoreCluster is what the procedure needs from a cluster.
 type restoreCluster interface {
+	// persist may repeat a step that has lost its connection.
+	persist(ctx context.Context, step func() error) error
 	// read returns the values of each key that has any.
 	read(keys []string) (map[string][]*workload.Spec, error)
 	// write changes keys of the last read, the deletions first. It fails if a key has changed since then.
@@ -112,6 +120,12 @@ type restoreCluster interface {
 	findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error)
 	// replace calls check at the last moment before the data changes.
 	replace(ctx context.Context, p *restorePlan, v VolumeChange, check func() error) error
+	// queue has the hosts fill the new volumes from their backups, in order, even if this command ends. It only warns if it fails.
+	queue(ctx context.Context, plans []*restorePlan, check func(*restorePlan) error)
+	// cancel stops the download of a volume's backup.
+	cancel(ctx context.Context, p *restorePlan, v VolumeChange) error
+	// record reports the end of a restore, and records the project's new release.
+	record(p *restorePlan, outcome workload.RestorePhase) error
 }
 
 // write sets a workload, or deletes it if spec is nil.
@@ -137,17 +151,29 @@ type procedure struct {
 
 // execute takes the plans from wherever they are to the outcome. A project that fails stays at that step.
 func (r *procedure) execute(ctx context.Context) {
-	hasData := map[*restorePlan]bool{}
-	r.results.each(r.plans, func(p *restorePlan) error {
-		specs, err := r.read(p)
-		if err == nil {
-			hasData[p], err = r.hasData(p, specs)
-		}
-		return err
-	})
+	lacksData := func(p *restorePlan) bool { return !p.hasData }
+	stop := func(plans []*restorePlan) {
+		r.takeSteps(ctx, plans, func(*restorePlan) bool { return true }, r.prepare, r.inspect)
+		r.takeSteps(ctx, plans, lacksData, r.hold, r.cancelDownloads, r.awaitExit, r.save)
+	}
 
-	r.takeSteps(ctx, func(p *restorePlan) bool { return !hasData[p] }, r.hold, r.awaitExit, r.save, r.replace)
-	r.takeSteps(ctx, func(p *restorePlan) bool { return !p.StartsLast }, r.writeRevisions, r.release)
+	// If step 1 downloads a backup, the project runs until its turn. The others stop now, so that the hosts can create and fill
+	// their volumes without this command.
+	awaitsTurn := func(group []*restorePlan) bool { return slices.ContainsFunc(group, (*restorePlan).downloadsFirst) }
+	groups := groupsOf(r.plans)
+	first := slices.Concat(slices.DeleteFunc(slices.Clone(groups), awaitsTurn)...)
+	stop(first)
+	if r.outcome == workload.RestoreDone {
+		r.cluster.queue(ctx, slices.DeleteFunc(r.results.remaining(first), func(p *restorePlan) bool { return p.hasData }), r.check)
+	}
+
+	for _, group := range groups {
+		if awaitsTurn(group) {
+			stop(group)
+		}
+		r.takeSteps(ctx, group, lacksData, r.replace)
+		r.takeSteps(ctx, group, func(p *restorePlan) bool { return !p.StartsLast }, r.writeRevisions, r.release, r.record)
+	}
 
 	// A revision reserves its room as soon as it is written, and is never stopped to make room for another. A project that had
 	// been waiting for room could therefore keep one that had been running from coming back.
@@ -160,23 +186,41 @@ func (r *procedure) execute(ctx context.Context) {
 		r.cluster.awaitPlacement(ctx, started)
 	}
 
-	r.takeSteps(ctx, startsLast, r.writeRevisions, r.release)
+	r.takeSteps(ctx, r.plans, startsLast, r.writeRevisions, r.release, r.record)
 }
 
-// takeSteps takes steps for the selected plans. Projects may share volumes or call each other, so none of them takes a step
+// takeSteps takes steps for the selected plans. Projects may share volumes, so none of them takes a step
 // before all have tried the previous one.
-func (r *procedure) takeSteps(ctx context.Context, isSelected func(*restorePlan) bool, steps ...func(context.Context, *restorePlan) error) {
+func (r *procedure) takeSteps(ctx context.Context, plans []*restorePlan, isSelected func(*restorePlan) bool,
+	steps ...func(context.Context, *restorePlan) error) {
 	for _, step := range steps {
-		r.results.each(r.plans, func(p *restorePlan) error {
+		r.results.each(plans, func(p *restorePlan) error {
 			if !isSelected(p) {
 				return nil
 			}
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			return step(ctx, p)
+			return r.cluster.persist(ctx, func() error { return step(ctx, p) })
 		})
 	}
+}
+
+func (r *procedure) prepare(_ context.Context, p *restorePlan) error {
+	if p.prepare == nil {
+		return nil
+	}
+	return p.prepare()
+}
+
+// inspect finds out how far earlier runs have got.
+func (r *procedure) inspect(_ context.Context, p *restorePlan) error {
+	p.hasBegun = true
+	specs, err := r.read(p)
+	if err == nil {
+		p.hasData, err = r.hasData(p, specs)
+	}
+	return err
 }
 
 // read returns the spec of each of a plan's workloads that exists. Of conflicting values it returns the one that the
@@ -374,12 +418,26 @@ func (r *procedure) save(ctx context.Context, p *restorePlan) error {
 	return nil
 }
 
-func (r *procedure) replace(ctx context.Context, p *restorePlan) error {
-	check := func() error {
-		_, err := r.checkInCharge(p)
-		return err
-	}
+func (r *procedure) check(p *restorePlan) error {
+	_, err := r.checkInCharge(p)
+	return err
+}
 
+// cancelDownloads keeps the hosts from finishing a restore that is being undone.
+func (r *procedure) cancelDownloads(ctx context.Context, p *restorePlan) error {
+	for _, v := range p.Volumes {
+		if r.outcome != workload.RestoreUndone || v.Source.Backup == "" {
+			continue
+		}
+		if err := r.cluster.cancel(ctx, p, v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *procedure) replace(ctx context.Context, p *restorePlan) error {
+	check := func() error { return r.check(p) }
 	for _, v := range p.Volumes {
 		if r.outcome == workload.RestoreUndone {
 			if v.IsNew {
@@ -481,5 +539,11 @@ func (r *procedure) release(_ context.Context, p *restorePlan) error {
 		}
 	}
 
-	return r.cluster.write(changes)
+	err = r.cluster.write(changes)
+	p.hasEnded = err == nil
+	return err
+}
+
+func (r *procedure) record(_ context.Context, p *restorePlan) error {
+	return r.cluster.record(p, r.outcome)
 }

@@ -141,6 +141,14 @@ func (c *modelCluster) save(_ context.Context, _ *restorePlan, v VolumeChange) e
 	return nil
 }
 
+func (c *modelCluster) persist(_ context.Context, step func() error) error { return step() }
+
+func (c *modelCluster) queue(context.Context, []*restorePlan, func(*restorePlan) error) {}
+
+func (c *modelCluster) cancel(context.Context, *restorePlan, VolumeChange) error { return nil }
+
+func (c *modelCluster) record(*restorePlan, workload.RestorePhase) error { return nil }
+
 func (c *modelCluster) saveOthers(context.Context, *restorePlan) {}
 
 func (c *modelCluster) findSaved(_ context.Context, _ *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
@@ -300,5 +308,47 @@ func TestARestoreWithoutUndoIsNotAbortedOnceDataMayBeGone(t *testing.T) {
 		if err := c.run(p, workload.RestoreUndone, -1); !errors.Is(err, errDiscarded) {
 			t.Fatalf("after %d and %d steps, going back gets %v", first, second, err)
 		}
+	}
+}
+
+func TestTheSmallestProjectStartsFirst(t *testing.T) {
+	filling := func(project, volume string, bytes uint64) *restorePlan {
+		return &restorePlan{Project: project, Volumes: []VolumeChange{{Name: volume, Source: volumes.Source{Bytes: bytes}}}}
+	}
+
+	_, shop := newModel(t)
+	shop.Volumes = nil
+	plans := []*restorePlan{
+		{Project: "older", IsOlder: true}, filling("photos", "photos-0", 100), filling("db", "db-0", 3), filling("wiki", "wiki-0", 3),
+		shop, filling("blog", "blog-0", 5),
+	}
+
+	var got string
+	for _, group := range groupsOf(plans) {
+		for _, p := range group {
+			got += p.Project + " "
+		}
+		got += "| "
+	}
+	if want := "blog | db wiki shop | photos | older | "; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestNoProjectWaitsForTheDownloadOfALargerOne(t *testing.T) {
+	c, shop := newModel(t)
+	c.steps = -1
+	photos := &restorePlan{Project: "photos", Volumes: []VolumeChange{{Name: "photos-0", Source: volumes.Source{Backup: "b1", Bytes: 9}}}}
+	photos.prepare = func() error {
+		if !c.hasRestarted {
+			t.Error("the download precedes the restore of the shop")
+		}
+		return errKilled
+	}
+
+	r := &procedure{cluster: c, plans: []*restorePlan{photos, shop}, outcome: workload.RestoreDone, results: results{}}
+	r.execute(t.Context())
+	if !errors.Is(r.results.err(), ErrPartial) || photos.hasBegun {
+		t.Errorf("got %v", r.results.err())
 	}
 }

@@ -19,7 +19,7 @@ import (
 func ExtendVolumeRestore(a *client.App, parent *cobra.Command) *cobra.Command {
 	command, _, _ := parent.Find([]string{"restore"}) // package volumes adds it
 	var c choice
-	c.register(command)
+	c.Register(command)
 	command.MarkFlagsMutuallyExclusive("at", "accept-damage")
 	command.MarkFlagsMutuallyExclusive("at", "from", "only")
 
@@ -34,7 +34,7 @@ definitions stay as they are; to return a whole project, use "colloid restore".`
 
 	restoreSnapshot := command.RunE
 	command.RunE = func(command *cobra.Command, arguments []string) error {
-		isChosen := c.atText != "" || c.from != ""
+		isChosen := c.IsSet()
 		if isChosen == (len(arguments) == 2) {
 			return exit.Errorf(exit.Usage, "name either a snapshot, a time with --at, or a backup with --from")
 		}
@@ -71,14 +71,9 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 		fate = "discarded WITHOUT a snapshot"
 	}
 
-	found, err := c.findVolume(ctx, s, v.Name)
+	state, err := c.findVolumeState(ctx, s, v.Name)
 	if err != nil {
 		return err
-	}
-
-	state, exists := found.Volumes[v.Name]
-	if !exists {
-		return exit.Errorf(exit.Failed, "backup %s has no volume %s\n  List the backups with `colloid backups ls`.", found.Backup.ID, v.Name)
 	}
 
 	s.App.Talk("REPLACE the data of volume %s with %v from %s; the current data is %s", v.Name,
@@ -109,11 +104,43 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 	}
 
 	state.Source.AcceptDamage = c.acceptsDamage
-	target := volumes.Target{Name: v.Name, IsAlone: true, NoUndo: noUndo, Timeout: timeout}
+	target := volumes.Target{Name: v.Name, IsAlone: true, NoUndo: noUndo, Timeout: timeout, Ticket: newRestoreID()}
 	if err := target.Prepare(ctx, s, state.Source); err != nil {
 		return exit.WithLine(err, "nothing was changed")
 	}
 	return target.Restore(ctx, s, state.Source)
+}
+
+// NewFinder returns the flags with which `colloid volumes files` and `colloid volumes export` select a state.
+func NewFinder() volumes.Finder { return &choice{} }
+
+// IsSet implements volumes.Finder.
+func (c *choice) IsSet() bool { return c.atText != "" || c.from != "" }
+
+// Find implements volumes.Finder.
+func (c *choice) Find(ctx context.Context, s *client.Session, volume string) (volumes.Source, error) {
+	if err := c.parse(); err != nil {
+		return volumes.Source{}, err
+	}
+
+	state, err := c.findVolumeState(ctx, s, volume)
+	if err == nil {
+		s.App.Talk("found %v from %s", state.Source, backups.DescribeTime(state.Time))
+	}
+	return state.Source, err
+}
+
+func (c choice) findVolumeState(ctx context.Context, s *client.Session, name string) (VolumeState, error) {
+	found, err := c.findVolume(ctx, s, name)
+	if err != nil {
+		return VolumeState{}, err
+	}
+
+	state, exists := found.Volumes[name]
+	if !exists {
+		return state, exit.Errorf(exit.Failed, "backup %s has no volume %s\n  List the backups with `colloid backups ls`.", found.Backup.ID, name)
+	}
+	return state, nil
 }
 
 func (c choice) findVolume(ctx context.Context, s *client.Session, name string) (foundState, error) {

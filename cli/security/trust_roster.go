@@ -168,6 +168,8 @@ func describeStatement(s *trust.Statement) string {
 		text = "the removal of cell " + name
 	case prefix == trust.PrefixRestore:
 		text = "a temporary permission for cell " + name + " to overwrite volumes"
+	case prefix == trust.PrefixTransfer:
+		text = "the permission for volume " + name + " to read a backup"
 	case kind == "cell":
 		text = "the " + setting + " of cell " + name
 	case kind == "volume":

@@ -43,13 +43,18 @@ func (c *volumeClient) borrow() (release func(), err error) {
 			c.app.Talk("waiting for a host to serve volume %s%s", c.Name, reason)
 		}
 
-		return c.Serving || c.State == api.VolumeDamaged, err
+		return c.isReady(), err
 	})
 	if err != nil {
 		release()
 	}
 
 	return release, err
+}
+
+// isReady reports whether the owner can replace the volume's data.
+func (c *volumeClient) isReady() bool {
+	return c.Serving || c.State == api.VolumeDamaged || (c.joinsTransfer && c.isTransferring())
 }
 
 // whileMounted calls work. A synchronous volume is mounted for that time, even if its workloads are stopped.

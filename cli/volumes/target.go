@@ -1,17 +1,12 @@
 package volumes
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -22,12 +17,8 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-const (
-	// permissionTimeout is how long a signature or a hold may take to reach a cell.
-	permissionTimeout = 30 * time.Second
-	// catalogMax limits the list of backups, in bytes.
-	catalogMax = 512 << 20
-)
+// permissionTimeout is how long a signature or a hold may take to reach a cell.
+const permissionTimeout = 30 * time.Second
 
 // Source is a state of a volume, in a snapshot on its hosts or in a backup.
 type Source struct {
@@ -37,6 +28,18 @@ type Source struct {
 	Cell     string `json:"cell,omitempty"`     // whose backup unit reads Backup
 	// AcceptDamage lets a synchronous volume do without the data that Backup has lost.
 	AcceptDamage bool `json:"accept_damage,omitempty"`
+
+	// These describe the volume in Backup; see api.BackupVolume.
+	Content  string `json:"content,omitempty"`
+	Bytes    uint64 `json:"bytes,omitempty"`
+	DiskSize int64  `json:"disk_size,omitempty"`
+	Download uint64 `json:"-"`
+}
+
+// BackupSource returns a volume of a backup, which the unit of a cell reads.
+func BackupSource(backup string, v api.BackupVolume, cell string) Source {
+	return Source{Volume: v.Name, Backup: backup, Cell: cell, Content: v.Content, Bytes: v.Bytes, DiskSize: v.DiskSize,
+		Download: max(v.Download, v.Bytes)}
 }
 
 // String returns a phrase such as "snapshot 3f9a1c0b72de".
@@ -62,6 +65,10 @@ type Target struct {
 	// NoUndo is set if the present data of a synchronous volume is not to be saved, and so needs no space. Restoring one of
 	// the volume's own snapshots then deletes all later ones.
 	NoUndo bool
+	// IsNew is set if the volume was created for this restore.
+	IsNew bool
+	// Ticket must not be 0 for a backup. Once a Restore has succeeded on the owner, repeating it with that ticket changes nothing.
+	Ticket uint64
 	// Reserved may be nil. It has the bytes that the same restore needs on each cell for other volumes, and Prepare adds this one's.
 	Reserved map[string]uint64
 	// Check may be nil. Restore calls it just before it replaces the data, and stops if it fails.
@@ -80,17 +87,17 @@ type DamagedError struct {
 
 // Error implements error.
 func (e *DamagedError) Error() string {
-	text := fmt.Sprintf("backup %s cannot be restored: %v", e.Backup, e.Cause)
-	if e.Newest.ID == "" {
-		return text + "; no earlier backup of " + e.Volume + " is intact either"
+	earlier := "no earlier backup of " + e.Volume + " is intact either"
+	if e.Newest.ID != "" {
+		earlier = fmt.Sprintf("the newest intact copy of %s is in backup %s, from %s", e.Volume, e.Newest.ID, e.Newest.Time.Format(time.RFC3339))
 	}
-	return fmt.Sprintf("%s; the newest intact copy of %s is in backup %s, from %s", text, e.Volume, e.Newest.ID,
-		e.Newest.Time.Format(time.RFC3339))
+	return exit.Errorf(exit.Failed, "backup %s cannot be restored: %v; %s", e.Backup, e.Cause, earlier).Error()
 }
 
 // with calls work once the volume is served.
 func (t Target) with(ctx context.Context, s *client.Session, from Source, work func(*volumeClient) error) error {
 	c := clientOf(ctx, s, api.VolumeStreamOwn, t.Name, t.Timeout)
+	c.joinsTransfer = true
 	if from.Snapshot != "" && from.Volume != t.Name {
 		c.stream += "." + from.Volume
 	}
@@ -174,16 +181,11 @@ func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) err
 		}
 		defer t.reserve(c)
 
-		disk, err := t.diskBackup(c, from)
-		if err != nil {
-			return err
-		}
-		if disk != nil {
-			c.needed, err = disk.prepareDisk()
-			return err
+		if t.takesBlocks(c, from) {
+			return c.prepareDisk(t.request(), from)
 		}
 
-		_, err = c.prepare(t.request(), from)
+		_, err := c.prepare(t.request(), from)
 		return err
 	})
 }
@@ -202,12 +204,8 @@ func (t Target) reserve(c *volumeClient) {
 // the caller must have called Save. It prepares the source again, because the owner may have changed.
 func (t Target) Restore(ctx context.Context, s *client.Session, from Source) error {
 	return t.with(ctx, s, from, func(c *volumeClient) error {
-		disk, err := t.diskBackup(c, from)
-		if err != nil {
-			return err
-		}
-		if disk != nil {
-			return t.restoreDisk(disk)
+		if t.takesBlocks(c, from) {
+			return t.restoreDisk(c, from)
 		}
 
 		request := t.request()
@@ -216,30 +214,44 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 		if err != nil {
 			return err
 		}
+		if t.IsNew && from.Backup != "" {
+			c.endTransfer() // the one of Queue may have finished without a client
+		}
 
 		request.Snapshot = prepared.GetId()
-		return t.replace(c, from, request, func() (*volumepb.Reply, error) { return c.call(c.Owner, "restoring "+c.Name, request) })
+		t.completeRestore(request)
+		if err := c.permit(request); err != nil {
+			return err
+		}
+		if err := t.check(); err != nil {
+			return err
+		}
+
+		reply, err := c.call(c.Owner, "restoring "+c.Name, request)
+		if err != nil {
+			return err
+		}
+		return t.conclude(c, from, reply)
 	})
 }
 
-// replace turns a prepared request into one of OPERATION_RESTORE, lets send transmit it, and waits for the result.
-func (t Target) replace(c *volumeClient, from Source, request *volumepb.Request, send func() (*volumepb.Reply, error)) error {
+// completeRestore turns a prepared request into one of OPERATION_RESTORE.
+func (t Target) completeRestore(request *volumepb.Request) {
 	request.Operation = volumepb.Operation_OPERATION_RESTORE
 	request.NoUndo = t.NoUndo || !t.IsAlone
 	request.Label = t.Label.encode()
-	if err := c.permit(request); err != nil {
-		return err
-	}
-	if t.Check != nil {
-		if err := t.Check(); err != nil {
-			return err
-		}
-	}
+}
 
-	reply, err := send()
+func (t Target) check() error {
+	if t.Check == nil {
+		return nil
+	}
+	return t.Check()
+}
+
+// conclude waits until the data is replicated that the owner has reported as restored.
+func (t Target) conclude(c *volumeClient, from Source, reply *volumepb.Reply) (err error) {
 	switch {
-	case err != nil:
-		return err
 	case t.IsAlone:
 		c.noUndo = t.NoUndo
 		return c.replaced(reply, "restored from "+from.String())
@@ -331,200 +343,4 @@ func (c *volumeClient) prepare(request *volumepb.Request, from Source) (*volumep
 	}
 
 	return nil, failure
-}
-
-func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*volumepb.Summary, error) {
-	chains, err := c.chainsOf(from, request)
-	if err != nil {
-		return nil, err
-	}
-
-	state, exists := chains.backups[0].Volume(from.Volume)
-	if !exists {
-		cause := fmt.Errorf("the backup lacks volume %s, or an earlier backup that it builds on is missing", from.Volume)
-		return nil, exit.Errorf(exit.Failed, "%w", chains.damaged(cause, nil))
-	}
-
-	// The hosts may have the same files already.
-	request.Content, _ = hex.DecodeString(state.Content) // an invalid one matches nothing
-	reply, err := c.call(c.Owner, "preparing "+c.Name, proto.CloneOf(request))
-	if err == nil || reply.GetFound() {
-		return reply.Result, err
-	}
-
-	if err := chains.withDamage(chains.send(chains.backups[0])); err != nil {
-		return nil, err
-	}
-
-	reply, err = c.call(c.Owner, "preparing "+c.Name, request)
-	return reply.GetResult(), err
-}
-
-// chains passes the backups of a volume from a backup unit to the owner of a target.
-type chains struct {
-	target  volumeClient
-	from    Source
-	request *volumepb.Request // describes the restore
-	backups []api.Backup      // the source, and then the earlier ones of its cluster, newest first
-}
-
-func (c *volumeClient) chainsOf(from Source, request *volumepb.Request) (*chains, error) {
-	h := &chains{target: *c, from: from, request: request}
-	h.target.stream = "" // only an admin reads backups
-
-	list, err := c.session.Dialer.OpenBackup(VolumeCellID(from.Cell), api.BackupList, "")
-	if err == nil {
-		defer list.Close()
-		defer context.AfterFunc(c.ctx, func() { list.Close() })()
-		err = json.NewDecoder(io.LimitReader(list, catalogMax)).Decode(&h.backups)
-	}
-	if err != nil {
-		return nil, h.explain(err)
-	}
-
-	i := slices.IndexFunc(h.backups, func(b api.Backup) bool { return b.ID == from.Backup })
-	if i < 0 {
-		return nil, h.explain(fmt.Errorf("there is no backup %.40q\n  List the backups with `colloid backups ls`.", from.Backup))
-	}
-
-	cluster := h.backups[i].Cluster
-	h.backups = slices.DeleteFunc(h.backups[i:], func(b api.Backup) bool { return b.Cluster != cluster })
-	return h, nil
-}
-
-func (h *chains) explain(err error) error {
-	cell := client.CellName(h.target.status, h.from.Cell)
-	return exit.Errorf(exit.Failed, "read the backups on %s: %v", cell, err)
-}
-
-// send has the target's owner rebuild the state in a backup.
-func (h *chains) send(b api.Backup) (*volumepb.Reply, error) {
-	return h.stream(b, h.requestFor(b, volumepb.Operation_OPERATION_RECEIVE))
-}
-
-// salvages reports whether a backup may lack data. The search for an intact one accepts no damage.
-func (h *chains) salvages(id string) bool { return h.from.AcceptDamage && id == h.from.Backup }
-
-// requestFor returns a request that names the volume's state in a backup.
-func (h *chains) requestFor(b api.Backup, operation volumepb.Operation) *volumepb.Request {
-	state, _ := b.Volume(h.from.Volume)
-	request := proto.CloneOf(h.request)
-	request.Operation = operation
-	request.Content, _ = hex.DecodeString(state.Content) // an invalid one matches nothing
-	request.Size, request.DiskSize = state.Bytes, state.DiskSize
-	request.AcceptDamage = h.salvages(b.ID)
-	return request
-}
-
-// stream sends a request to the target's owner, followed by the state in a backup.
-func (h *chains) stream(b api.Backup, request *volumepb.Request) (*volumepb.Reply, error) {
-	chain, err := h.open(b.ID)
-	if err != nil {
-		return nil, err
-	}
-	defer chain.Close()
-	defer context.AfterFunc(h.target.ctx, func() { chain.Close() })()
-
-	reply, err := h.target.upload(request, "reading the backup of "+h.from.Volume, chain, request.Size)
-	if broken := chain.broken.Load(); err != nil && broken != nil {
-		return nil, h.explain(*broken)
-	}
-	return reply, err
-}
-
-// open signs a permission to read backups, if the cluster requires one, and waits until the unit's cell has it.
-func (h *chains) open(id string) (*chainReader, error) {
-	c := &h.target
-	isSigned, err := SignRestore(c.session, c.status)
-	if err != nil {
-		return nil, err
-	}
-
-	request := api.BackupChain
-	if h.salvages(id) {
-		request = api.BackupSalvage
-	}
-
-	var chain *chainReader
-	open := func() error {
-		reply, err := c.session.Dialer.OpenBackup(VolumeCellID(h.from.Cell), request, id+"/"+h.from.Volume)
-		if err != nil {
-			return err
-		}
-
-		chain = &chainReader{input: bufio.NewReader(reply), Closer: reply}
-		_, err = chain.input.Peek(1)
-		if err == nil || isUnreadable(err) { // the next read repeats that error
-			return nil
-		}
-		chain.Close()
-		return err
-	}
-
-	if isSigned {
-		err = c.session.AwaitPermission(c.ctx, open)
-	} else {
-		err = open()
-	}
-	if err != nil {
-		return nil, h.explain(err)
-	}
-	return chain, nil
-}
-
-// chainReader is the reply of a backup unit.
-type chainReader struct {
-	io.Closer
-	input  *bufio.Reader
-	broken atomic.Pointer[error] // a failure of the connection, which is no evidence of damage
-}
-
-func (r *chainReader) Read(p []byte) (int, error) {
-	n, err := r.input.Read(p)
-	if err != nil && err != io.EOF && !isUnreadable(err) {
-		r.broken.Store(&err)
-	}
-	return n, err
-}
-
-// isUnreadable reports whether the unit has failed to read its repository.
-func isUnreadable(err error) bool {
-	return errors.As(err, new(*api.ReplyError)) && !errors.Is(err, api.ErrNoBackupUnit)
-}
-
-// damaged returns a *DamagedError with the newest state that verifies. verified is the content of the last intact state in the
-// source's own chain, if there was one.
-func (h *chains) damaged(cause error, verified []byte) error {
-	damage := &DamagedError{Volume: h.from.Volume, Backup: h.from.Backup, Cause: cause}
-	failed, _ := h.backups[0].Volume(h.from.Volume)
-
-	// Nothing that builds on a damaged archive is worth a download.
-	isRuledOut := len(verified) == 0 && failed.Content != "" && !h.backups[0].Full
-	for _, b := range h.backups[1:] {
-		state, exists := b.Volume(h.from.Volume)
-		switch {
-		case exists && state.Content == hex.EncodeToString(verified):
-			damage.Newest = b
-			return damage
-		case isRuledOut:
-			isRuledOut = !b.Full
-			continue
-		case !exists || len(verified) > 0:
-			continue
-		}
-
-		reply, err := h.send(b)
-		if err == nil {
-			damage.Newest = b
-			return damage
-		}
-		if !reply.GetDamaged() {
-			return h.searchFailed(cause, err)
-		}
-
-		verified = reply.Verified
-		isRuledOut = len(verified) == 0 && !b.Full
-	}
-
-	return damage
 }

@@ -25,7 +25,7 @@ import (
 )
 
 // Command returns `colloid volumes`.
-func Command(a *client.App) *cobra.Command {
+func Command(a *client.App, newFinder func() Finder) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "volumes",
 		Short: "List, snapshot, restore, export and repair volumes",
@@ -36,9 +36,9 @@ that currently mounts it.`,
 	}
 
 	command.AddCommand(listCommand(a), fillCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
-		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
+		volumeExportCommand(a, newFinder()), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
 		volumeScrubCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
-		volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a), volumeFilesCommand(a))
+		volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a), volumeFilesCommand(a, newFinder()))
 
 	return command
 }
@@ -300,13 +300,13 @@ func (c *volumeClient) checkDropped(reply *volumepb.Reply) error {
 	return nil
 }
 
-func volumeExportCommand(a *client.App) *cobra.Command {
+func volumeExportCommand(a *client.App, past Finder) *cobra.Command {
 	var id string
 	var stop bool
 	var paths []string
 	command := onVolume(a, &cobra.Command{
 		Use:   "export VOLUME FILE",
-		Short: "Write a snapshot as a tar archive",
+		Short: "Write a volume, a snapshot or a backup as a tar archive",
 		Long: `Takes a snapshot and writes it to FILE, or to standard output for "-". The archive has one top-level directory
 for each volume of the workload. With --snapshot, an existing snapshot or branch is exported, which also works while
 the owner is down. If the volume is too large or busy to snapshot within its freeze limit, use --stop.
@@ -314,14 +314,21 @@ the owner is down. If the volume is too large or busy to snapshot within its fre
 A synchronous volume is exported as it was at one instant, without pausing the workload. That works even if its host has
 no free space for a snapshot. With --path, the archive has only some of the files that "colloid volumes files" lists.
 
+` + finderHelp + `
+
 Device nodes and file capabilities are left out, because no volume can be restored with them. If there are any, the
 archive is still written, and the exit status is 1. Sockets are ignored, and holes in files are kept.`,
-		Example:     "  colloid volumes export db db.tar\n  colloid volumes export db - --snapshot 3f9a1c --path data/app.conf | tar -x",
+		Example:     "  colloid volumes export db db.tar\n  colloid volumes export db - --at 7d --path data/app.conf | tar -x",
 		Args:        cobra.ExactArgs(2),
 		Annotations: client.Properties{Streams: true}.Annotations(),
 	}, func(c *volumeClient, arguments []string) error {
+		from, err := c.sourceOf(past, id)
+		if err != nil {
+			return err
+		}
 		if arguments[0] == "-" {
-			return cmp.Or(c.export(id, stop, paths, a.Output), c.omitted)
+			err = c.export(from, stop, paths, a.Output)
+			return cmp.Or(err, c.omitted)
 		}
 
 		// A failed export must not replace the previous backup.
@@ -332,7 +339,7 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 		file, err := os.CreateTemp(filepath.Dir(arguments[0]), ".colloid-export-*")
 		if err == nil {
 			defer os.Remove(file.Name())
-			err = cmp.Or(c.export(id, stop, paths, file), file.Sync(), file.Close())
+			err = cmp.Or(c.export(from, stop, paths, file), file.Sync(), file.Close())
 			if err == nil {
 				err = os.Rename(file.Name(), arguments[0])
 			}
@@ -348,22 +355,27 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 	command.Flags().StringVar(&id, "snapshot", "", "export the existing snapshot with this `ID`")
 	command.Flags().StringArrayVar(&paths, "path", nil, "export only the file or directory with this `PATH`; may be repeated")
 	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
-	command.MarkFlagsMutuallyExclusive("snapshot", "stop")
+	past.Register(command)
+	command.MarkFlagsMutuallyExclusive("snapshot", "stop", "at", "from")
 	return command
 }
 
-// export writes the snapshot with an ID as an archive, or the current data for "".
-func (c *volumeClient) export(id string, stop bool, paths []string, to io.Writer) error {
-	write := func() error { return c.writeArchive(id, stop, paths, to) }
-	if id != "" { // any replica can read an existing snapshot
+// export writes a source as an archive, or the current data for the zero value.
+func (c *volumeClient) export(from Source, stop bool, paths []string, to io.Writer) error {
+	if from.Backup != "" {
+		request := c.filesRequest(volumepb.Operation_OPERATION_EXPORT, paths)
+		return c.withBackup(request, from, func() error { return c.download(c.Owner, request, "reading "+from.String(), from.Bytes, to) })
+	}
+
+	write := func() error { return c.writeArchive(from.Snapshot, stop, paths, to) }
+	if from.Snapshot != "" { // any replica can read an existing snapshot
 		return write()
 	}
 	return c.whileMounted(write)
 }
 
 func (c *volumeClient) writeArchive(id string, stop bool, paths []string, to io.Writer) error {
-	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: c.isSynchronous(),
-		Paths: cleanPaths(paths)}
+	request := c.filesRequest(volumepb.Operation_OPERATION_EXPORT, paths)
 
 	// A stored snapshot is preferred, because a slow reader of the present data holds up the volume's restores.
 	s, err := c.snapshotToExport(id, stop)
@@ -429,7 +441,7 @@ func (c *volumeClient) download(cell string, request *volumepb.Request, label st
 		reply, err := conn.Call(request, func(piece *volumepb.Reply) error {
 			n, err := to.Write(piece.Data)
 			written += uint64(n)
-			progress.Show(written, size)
+			progress.Show(cmp.Or(written, piece.Progress), size)
 			return err
 		})
 

@@ -37,6 +37,7 @@ type volumeClient struct {
 
 	needed        uint64 // the most disk space that a prepared restore takes on each host, in bytes
 	acceptsDamage bool   // a restore may fill the lost blocks of its snapshot with zeros
+	joinsTransfer bool   // the volume need not be mounted if its owner is filling it from a backup
 	isDelegate    bool   // the operator's CLI has started this one, and signs for it
 }
 
@@ -132,6 +133,7 @@ func (c *volumeClient) call(cell, label string, request *volumepb.Request) (repl
 	request.Group = c.Name
 	request.Synchronous = c.isSynchronous()
 	err = c.app.Repeat(func() error {
+		reply = nil
 		return c.withCell(cell, func(conn *volumepb.Conn) (err error) {
 			reply, err = conn.Call(request, func(r *volumepb.Reply) error { progress.Show(r.Progress, r.Total); return nil })
 			if reply.GetTemporary() && c.isStillOwner(cell) {
@@ -142,8 +144,16 @@ func (c *volumeClient) call(cell, label string, request *volumepb.Request) (repl
 	})
 
 	c.needed = max(c.needed, reply.GetNeeded())
+	if err != nil && reply == nil {
+		err = brokenStream{err}
+	}
 	return reply, err
 }
+
+// brokenStream is the error of a request that has got no last reply.
+type brokenStream struct{ error }
+
+func (e brokenStream) Unwrap() error { return e.error }
 
 // isStillOwner reports whether the cluster expects a cell to serve the volume, so that its volumed soon will.
 func (c *volumeClient) isStillOwner(cell string) bool {

@@ -27,11 +27,6 @@ const (
 	// BackupRead needs write access. Its argument is the ID of a backup, a slash, and BackupDefinitions or a
 	// BackupDefinition.Image. It returns the definitions (JSON []BackupDefinition) or that file.
 	BackupRead = "read"
-	// BackupChain is like BackupRead for a volume, but returns the archive and the differences that lead to the volume's state,
-	// as volumepb.Delta records. For a volume with a DiskSize, it returns the disk image as volumepb.Blocks records.
-	BackupChain = "chain"
-	// BackupSalvage is like BackupChain, but a disk image may lack the data that a repair of the repository has removed.
-	BackupSalvage = "salvage"
 	// BackupVerify needs write access. It reads the whole repository, and returns a BackupVerification (JSON).
 	BackupVerify = "verify"
 	// BackupDigest needs write access, but no admin's signature. Its argument is the ID of a backup. It returns the SHA-256 of
@@ -49,6 +44,7 @@ const BackupDefinitions = "definitions.json"
 // serves the volume even if no workload uses it.
 const (
 	VolumeStreamRead = "read." // the stream cannot overwrite any volume
+	VolumeStreamAll  = "all."  // the stream can make any request
 
 	// These confine the stream to the snapshots of the named volume, so that a deploy key may open it.
 
@@ -186,6 +182,16 @@ type BackupVolume struct {
 	Added uint64 `json:"added"`
 	// DiskSize is the size of a synchronous volume's disk image in bytes. It is 0 for a snapshot volume, which is saved as files.
 	DiskSize int64 `json:"disk_size,omitempty"`
+	// Download is about the most bytes that reading this state takes from the destination, or 0 if that is Bytes.
+	Download uint64 `json:"download,omitempty"`
+	// Generation is that of a synchronous volume when it had this state.
+	Generation Generation `json:"generation,omitzero"`
+}
+
+// Generation tells apart the histories that a synchronous volume has had. Each `colloid volumes promote` begins a new one.
+type Generation struct {
+	Volume     string `json:"volume"` // differs between volumes that have had the same name
+	Promotions uint64 `json:"promotions"`
 }
 
 // Volume returns the backup's copy of a volume group, if it has one.
@@ -252,6 +258,11 @@ func (d Dialer) OpenBackup(cell uint64, request, argument string) (io.ReadCloser
 		return nil, err
 	}
 
+	return CallBackupUnit(stream, argument)
+}
+
+// CallBackupUnit is like [Dialer.OpenBackup] for a stream that is open already.
+func CallBackupUnit(stream io.ReadWriteCloser, argument string) (io.ReadCloser, error) {
 	// The unit waits for this frame even if it is empty, because the opening of a stream may be a replay.
 	if err := WriteFrame(stream, byte(OK), []byte(argument)); err != nil {
 		stream.Close()
@@ -266,7 +277,7 @@ var ErrNoBackupUnit = errors.New("no connection to the backup unit, which may ha
 
 // replyReader reads the payload of a reply while its frames arrive.
 type replyReader struct {
-	stream *Stream
+	stream io.ReadCloser
 	rest   []byte
 	err    error
 }

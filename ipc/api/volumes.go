@@ -50,6 +50,8 @@ type VolumeStatus struct {
 	// owner waited for a flush to reach a majority.
 	Capacity     uint64  `json:"capacity,omitempty"`
 	FlushSeconds float64 `json:"flush_seconds,omitempty"`
+	// Generation is set for a synchronous volume.
+	Generation Generation `json:"generation,omitzero"`
 	// RoomBytes is roughly how much more a synchronous volume can take, and HistoryBytes the disk space of its snapshots in
 	// each replica.
 	RoomBytes    uint64 `json:"room_bytes,omitempty"`

@@ -3,6 +3,7 @@ package blocks
 import (
 	"bytes"
 	"errors"
+	"io"
 	"slices"
 	"testing"
 )
@@ -19,10 +20,16 @@ func streamOf(image []byte) []byte {
 
 func imageOf(stream []byte, size int) ([]byte, error) {
 	image := make([]byte, size)
-	_, err := Read(bytes.NewReader(stream), int64(size), func(offset int64, data []byte) error {
+	put := func(offset int64, data []byte) error {
 		copy(image[offset:][:len(data)], data)
 		return nil
-	})
+	}
+
+	sender := struct {
+		io.Reader
+		io.Writer
+	}{bytes.NewReader(stream), io.Discard}
+	_, err := Receiver{Size: int64(size), Present: bytes.NewReader(image), Put: put}.Read(sender)
 	return image, err
 }
 

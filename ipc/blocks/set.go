@@ -96,6 +96,14 @@ func (s Set) Lacks(block Range) bool { return !s.Has(block) }
 // Touches reports whether the set has any block of the segment at an offset.
 func (s Set) Touches(segment int64) bool { return s[segment] != nil }
 
+// Bitmap returns a bit for each block of the segment at an offset, or nil if the set has none of them. The caller must not change it.
+func (s Set) Bitmap(segment int64) []byte {
+	if !s.Touches(segment) {
+		return nil
+	}
+	return s[segment][:]
+}
+
 // Segments returns the offsets of the segments that the set touches, in ascending order.
 func (s Set) Segments() []int64 { return slices.Sorted(maps.Keys(s)) }
 

@@ -18,6 +18,8 @@ import (
 
 // A stream is an image as volumepb.Blocks records. The records have each block at most once, in any order, and all other blocks
 // are zeros. The last record has a checksum of the image's size and of all other records.
+//
+// The sender can first offer a segment by its hash. The receiver answers with one byte, and is not sent a segment that it has.
 
 // recordMax limits the data of a record, in bytes.
 const recordMax = 256 << 10
@@ -43,12 +45,13 @@ func (c checksum) addLoss(r Range) {
 // Writer writes a stream.
 type Writer struct {
 	output   *bufio.Writer
+	answers  io.Reader
 	checksum checksum
 }
 
 // NewWriter begins the stream of an image with size bytes.
-func NewWriter(to io.Writer, size int64) *Writer {
-	return &Writer{bufio.NewWriterSize(to, recordMax), newChecksum(size)}
+func NewWriter(receiver io.ReadWriter, size int64) *Writer {
+	return &Writer{bufio.NewWriterSize(receiver, recordMax), receiver, newChecksum(size)}
 }
 
 // Put adds whole blocks. Without data, it only shows the reader that the sender is still at work.
@@ -71,7 +74,7 @@ func (w *Writer) Put(offset int64, data []byte) error {
 	return nil
 }
 
-// Lose announces that some blocks may be zeros or out of date. Only ReadSalvaged accepts such a stream.
+// Lose announces that some blocks may be zeros or out of date. See Receiver.Lost.
 func (w *Writer) Lose(r Range) error {
 	w.checksum.addLoss(r)
 	return w.send(&volumepb.Blocks{Offset: r.Offset, Lost: r.Length})
@@ -101,16 +104,29 @@ func (e *DamageError) Error() string {
 	return fmt.Sprintf("the backup is damaged or unreadable: %v", e.Cause)
 }
 
-// Read passes the records of an untrusted stream to visit, and returns the blocks that they cover. The image is verified only once
-// Read has succeeded. An error is either that of visit or a *DamageError.
-func Read(stream io.Reader, size int64, visit func(offset int64, data []byte) error) (Set, error) {
-	return ReadSalvaged(stream, size, nil, visit)
+// Receiver reads the stream of an image.
+type Receiver struct {
+	Size int64 // of the image
+	// Present has the data that need not be sent again.
+	Present io.ReaderAt
+	// Put takes the blocks that arrive.
+	Put func(offset int64, data []byte) error
+	// Skip may be nil. It is told the number of bytes whenever Present has a segment of the image.
+	Skip func(bytes int64)
+	// Lost gets the blocks that the sender has lost. If it is nil, a loss is an error.
+	Lost Set
+
+	covered  Set
+	checksum checksum
+	segment  []byte
 }
 
-// ReadSalvaged is like Read, but adds the blocks that the sender has lost to a set. If that is nil, a loss is an error.
-func ReadSalvaged(stream io.Reader, size int64, lost Set, visit func(offset int64, data []byte) error) (Set, error) {
-	input := bufio.NewReaderSize(stream, 2*recordMax)
-	covered, sum := Set{}, newChecksum(size)
+// Read reads an untrusted stream, and returns the blocks that it has passed to Put or found in Present. All other blocks of the image
+// are zeros. The image is verified only once Read has succeeded. An error is either that of Put or a *DamageError.
+func (r Receiver) Read(sender io.ReadWriter) (Set, error) {
+	input := bufio.NewReaderSize(sender, 2*recordMax)
+	r.covered = Set{}
+	r.checksum = newChecksum(r.Size)
 
 	for damage := (&DamageError{}); ; {
 		record := &volumepb.Blocks{}
@@ -123,30 +139,31 @@ func ReadSalvaged(stream io.Reader, size int64, lost Set, visit func(offset int6
 			damage.Cause = io.ErrUnexpectedEOF
 		case err != nil:
 			damage.Cause = err
-		case len(record.Checksum) > 0 && !bytes.Equal(record.Checksum, sum.Sum(nil)):
+		case len(record.Checksum) > 0 && !bytes.Equal(record.Checksum, r.checksum.Sum(nil)):
 			damage.Cause = errors.New("the image does not match its checksum")
 		case len(record.Checksum) > 0:
-			return covered, nil
-		case lost != nil && loss.Fits(min(size, ImageMax)):
-			lost.Add(loss)
-			sum.addLoss(loss)
-			continue
+			return r.covered, nil
+		case len(record.Offer) > 0:
+			damage.Cause = r.answer(record, sender)
+		case r.Lost != nil && loss.Fits(min(r.Size, ImageMax)):
+			r.Lost.Add(loss)
+			r.checksum.addLoss(loss)
 		case loss.Length != 0:
 			damage.Cause = fmt.Errorf("the blocks at byte %d are lost", loss.Offset)
 		case place.Length == 0:
 			damage.Fallback = record.Fallback
-			continue
-		case !place.Fits(min(size, ImageMax)) || len(place.Where(covered.Has)) > 0:
+		case !place.Fits(min(r.Size, ImageMax)) || len(place.Where(r.covered.Has)) > 0:
 			damage.Cause = fmt.Errorf("the blocks at byte %d are repeated or lie outside the image", place.Offset)
-		}
-		if damage.Cause != nil {
-			return nil, damage
+		default:
+			r.covered.Add(place)
+			r.checksum.add(record.Offset, record.Data)
+			if err := r.Put(record.Offset, record.Data); err != nil {
+				return nil, err
+			}
 		}
 
-		covered.Add(place)
-		sum.add(record.Offset, record.Data)
-		if err := visit(record.Offset, record.Data); err != nil {
-			return nil, err
+		if damage.Cause != nil {
+			return nil, damage
 		}
 	}
 }

@@ -102,9 +102,10 @@ const (
 	Operation_OPERATION_REPAIR     Operation = 62 // like CHECK, but stops the instances, takes a snapshot and repairs the volume
 	Operation_OPERATION_FILES      Operation = 80 // returns the files of a snapshot, in several replies
 	Operation_OPERATION_DIFFERENCE Operation = 81 // returns the Delta records that lead from base to a snapshot
-	Operation_OPERATION_RECEIVE    Operation = 82 // rebuilds the snapshot with a content for PREPARE; followed by a chain, sent as for IMPORT
-	Operation_OPERATION_VERIFY     Operation = 83 // like RECEIVE, but keeps nothing
+	Operation_OPERATION_RECEIVE    Operation = 82 // downloads and verifies the backup that a transfer names, for PREPARE or RESTORE
+	Operation_OPERATION_VERIFY     Operation = 83 // verifies the chain that follows, sent as for IMPORT
 	Operation_OPERATION_PREPARE    Operation = 84 // fetches and verifies a snapshot for RESTORE, and checks for room
+	Operation_OPERATION_CANCEL     Operation = 85 // stops the group's transfer, if it has one
 	// Opens the disk image of a synchronous volume's snapshot, or without one its present data, and returns the used ranges. If the
 	// image is found, only the four operations below may follow on the stream.
 	Operation_OPERATION_DISK         Operation = 120
@@ -139,6 +140,7 @@ var (
 		82:  "OPERATION_RECEIVE",
 		83:  "OPERATION_VERIFY",
 		84:  "OPERATION_PREPARE",
+		85:  "OPERATION_CANCEL",
 		120: "OPERATION_DISK",
 		121: "OPERATION_DISK_CHANGES",
 		122: "OPERATION_DISK_READ",
@@ -168,6 +170,7 @@ var (
 		"OPERATION_RECEIVE":      82,
 		"OPERATION_VERIFY":       83,
 		"OPERATION_PREPARE":      84,
+		"OPERATION_CANCEL":       85,
 		"OPERATION_DISK":         120,
 		"OPERATION_DISK_CHANGES": 121,
 		"OPERATION_DISK_READ":    122,
@@ -993,11 +996,12 @@ func (x *Host) GetRoomMib() uint32 {
 	return 0
 }
 
-// Dial asks for a stream to another cell's volumed.
+// Dial asks for a stream to another cell's volumed, or to its backup unit.
 type Dial struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	Cell          uint64                 `protobuf:"fixed64,2,opt,name=cell,proto3" json:"cell,omitempty"`
+	Transfer      string                 `protobuf:"bytes,3,opt,name=transfer,proto3" json:"transfer,omitempty"` // for the backup unit; see Request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1044,6 +1048,13 @@ func (x *Dial) GetCell() uint64 {
 		return x.Cell
 	}
 	return 0
+}
+
+func (x *Dial) GetTransfer() string {
+	if x != nil {
+		return x.Transfer
+	}
+	return ""
 }
 
 // Status is the state of one volume group on this cell.
@@ -1674,6 +1685,8 @@ type Blocks struct {
 	Checksum      []byte                 `protobuf:"bytes,3,opt,name=checksum,proto3" json:"checksum,omitempty"` // ends the image
 	Fallback      string                 `protobuf:"bytes,4,opt,name=fallback,proto3" json:"fallback,omitempty"` // the image cannot be completed; see Reply
 	Lost          int64                  `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`        // instead of data: so many bytes may be zeros or out of date, because the backup is damaged
+	Offer         []byte                 `protobuf:"bytes,6,opt,name=offer,proto3" json:"offer,omitempty"`       // instead of data: the SHA-256 of the segment at offset, with zeros in place of the excluded blocks
+	Excluded      []byte                 `protobuf:"bytes,7,opt,name=excluded,proto3" json:"excluded,omitempty"` // with offer: a bitmap of the segment's blocks, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1741,6 +1754,20 @@ func (x *Blocks) GetLost() int64 {
 		return x.Lost
 	}
 	return 0
+}
+
+func (x *Blocks) GetOffer() []byte {
+	if x != nil {
+		return x.Offer
+	}
+	return nil
+}
+
+func (x *Blocks) GetExcluded() []byte {
+	if x != nil {
+		return x.Excluded
+	}
+	return nil
 }
 
 // Part is a part of a chunk: new data, and then a range of a chunk of the previous snapshot. Either may be empty.
@@ -2122,10 +2149,15 @@ type Request struct {
 	// and other changes cannot be undone if they are interrupted.
 	Discard bool    `protobuf:"varint,93,opt,name=discard,proto3" json:"discard,omitempty"`
 	Ranges  []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // DISK_READ, DISK_HASH: pairs of an offset and a length, in bytes
-	// RECEIVE, PREPARE, RESTORE: the backup with content is a disk image of so many bytes, of which size are in use. It is sent as
-	// Blocks. A reply has found set if the owner keeps the blocks that RESTORE needs.
+	// RECEIVE, RESTORE, FILES, EXPORT: the api.Transfer by which volumed reads the backup with content. A RECEIVE or a RESTORE then goes
+	// on without its client, and an equal request waits for its result. FILES and EXPORT store only what differs from the snapshot.
+	Transfer string `protobuf:"bytes,123,opt,name=transfer,proto3" json:"transfer,omitempty"`
+	// With a transfer: the backup is a disk image of so many bytes, of which size are in use. The reply to RECEIVE has found set if the
+	// owner keeps the blocks that RESTORE needs.
 	DiskSize      int64  `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
-	Streamed      bool   `protobuf:"varint,122,opt,name=streamed,proto3" json:"streamed,omitempty"`                             // RESTORE: the disk image follows, as for RECEIVE
+	Ticket        uint64 `protobuf:"fixed64,124,opt,name=ticket,proto3" json:"ticket,omitempty"`                                // RESTORE with a transfer: if an equal request with this ticket has succeeded, only return its result
+	Queue         bool   `protobuf:"varint,125,opt,name=queue,proto3" json:"queue,omitempty"`                                   // with a transfer: reply at once, and begin when the host has finished its earlier transfers
+	IsNew         bool   `protobuf:"varint,126,opt,name=is_new,json=isNew,proto3" json:"is_new,omitempty"`                      // RESTORE with a transfer: the volume has no data yet, so an interruption keeps what has arrived
 	Reserved      uint64 `protobuf:"varint,100,opt,name=reserved,proto3" json:"reserved,omitempty"`                             // PREPARE: the bytes that the same restore needs for other volumes on these hosts
 	AcceptDamage  bool   `protobuf:"varint,101,opt,name=accept_damage,json=acceptDamage,proto3" json:"accept_damage,omitempty"` // RESTORE: fill the lost blocks of a synchronous volume's snapshot with zeros
 	unknownFields protoimpl.UnknownFields
@@ -2351,6 +2383,13 @@ func (x *Request) GetRanges() []int64 {
 	return nil
 }
 
+func (x *Request) GetTransfer() string {
+	if x != nil {
+		return x.Transfer
+	}
+	return ""
+}
+
 func (x *Request) GetDiskSize() int64 {
 	if x != nil {
 		return x.DiskSize
@@ -2358,9 +2397,23 @@ func (x *Request) GetDiskSize() int64 {
 	return 0
 }
 
-func (x *Request) GetStreamed() bool {
+func (x *Request) GetTicket() uint64 {
 	if x != nil {
-		return x.Streamed
+		return x.Ticket
+	}
+	return 0
+}
+
+func (x *Request) GetQueue() bool {
+	if x != nil {
+		return x.Queue
+	}
+	return false
+}
+
+func (x *Request) GetIsNew() bool {
+	if x != nil {
+		return x.IsNew
 	}
 	return false
 }
@@ -2413,6 +2466,8 @@ type Reply struct {
 	DiskSize      int64   `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"` // DISK
 	Fallback      string  `protobuf:"bytes,122,opt,name=fallback,proto3" json:"fallback,omitempty"`                  // with damaged: the newest earlier backup that does not need the damaged piece of a disk image
 	NoSpace       bool    `protobuf:"varint,123,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`    // the error is that the hosts of a synchronous volume have no free space
+	Transferring  bool    `protobuf:"varint,124,opt,name=transferring,proto3" json:"transferring,omitempty"`         // HISTORY: the group has an unfinished transfer
+	Resumable     bool    `protobuf:"varint,125,opt,name=resumable,proto3" json:"resumable,omitempty"`               // a transfer was interrupted, and repeating the request continues it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2639,6 +2694,20 @@ func (x *Reply) GetFallback() string {
 func (x *Reply) GetNoSpace() bool {
 	if x != nil {
 		return x.NoSpace
+	}
+	return false
+}
+
+func (x *Reply) GetTransferring() bool {
+	if x != nil {
+		return x.Transferring
+	}
+	return false
+}
+
+func (x *Reply) GetResumable() bool {
+	if x != nil {
+		return x.Resumable
 	}
 	return false
 }
@@ -2914,10 +2983,11 @@ const file_volume_proto_rawDesc = "" +
 	"\fpolicy_error\x18\x03 \x01(\tR\vpolicyError\x12#\n" +
 	"\rcleanup_error\x18\x0f \x01(\tR\fcleanupError\x12\x1e\n" +
 	"\broom_mib\x18\x04 \x01(\rH\x00R\aroomMib\x88\x01\x01B\v\n" +
-	"\t_room_mib\"2\n" +
+	"\t_room_mib\"N\n" +
 	"\x04Dial\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04cell\x18\x02 \x01(\x06R\x04cell\"\xdc\x03\n" +
+	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x1a\n" +
+	"\btransfer\x18\x03 \x01(\tR\btransfer\"\xdc\x03\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x14\n" +
@@ -2980,13 +3050,15 @@ const file_volume_proto_rawDesc = "" +
 	"\x04base\x18\x02 \x01(\fR\x04base\x12*\n" +
 	"\x05parts\x18\x03 \x03(\v2\x14.colloid.volume.PartR\x05parts\x12\x18\n" +
 	"\aarchive\x18\x04 \x01(\fR\aarchive\x12\x10\n" +
-	"\x03end\x18\x05 \x01(\bR\x03end\"\x80\x01\n" +
+	"\x03end\x18\x05 \x01(\bR\x03end\"\xb2\x01\n" +
 	"\x06Blocks\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x1a\n" +
 	"\bchecksum\x18\x03 \x01(\fR\bchecksum\x12\x1a\n" +
 	"\bfallback\x18\x04 \x01(\tR\bfallback\x12\x12\n" +
-	"\x04lost\x18\x05 \x01(\x03R\x04lost\"`\n" +
+	"\x04lost\x18\x05 \x01(\x03R\x04lost\x12\x14\n" +
+	"\x05offer\x18\x06 \x01(\fR\x05offer\x12\x1a\n" +
+	"\bexcluded\x18\a \x01(\fR\bexcluded\"`\n" +
 	"\x04Part\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x14\n" +
 	"\x05chunk\x18\x02 \x01(\fR\x05chunk\x12\x16\n" +
@@ -3011,7 +3083,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xf2\x06\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xb7\a\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -3040,11 +3112,14 @@ const file_volume_proto_rawDesc = "" +
 	"\vskip_checks\x18\\ \x01(\bR\n" +
 	"skipChecks\x12\x18\n" +
 	"\adiscard\x18] \x01(\bR\adiscard\x12\x16\n" +
-	"\x06ranges\x18x \x03(\x03R\x06ranges\x12\x1b\n" +
-	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x1a\n" +
-	"\bstreamed\x18z \x01(\bR\bstreamed\x12\x1a\n" +
+	"\x06ranges\x18x \x03(\x03R\x06ranges\x12\x1a\n" +
+	"\btransfer\x18{ \x01(\tR\btransfer\x12\x1b\n" +
+	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x16\n" +
+	"\x06ticket\x18| \x01(\x06R\x06ticket\x12\x14\n" +
+	"\x05queue\x18} \x01(\bR\x05queue\x12\x15\n" +
+	"\x06is_new\x18~ \x01(\bR\x05isNew\x12\x1a\n" +
 	"\breserved\x18d \x01(\x04R\breserved\x12#\n" +
-	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\xac\a\n" +
+	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\xee\a\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -3077,7 +3152,9 @@ const file_volume_proto_rawDesc = "" +
 	"\x06ranges\x18x \x03(\x03R\x06ranges\x12\x1b\n" +
 	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x1a\n" +
 	"\bfallback\x18z \x01(\tR\bfallback\x12\x19\n" +
-	"\bno_space\x18{ \x01(\bR\anoSpace\x1a:\n" +
+	"\bno_space\x18{ \x01(\bR\anoSpace\x12\"\n" +
+	"\ftransferring\x18| \x01(\bR\ftransferring\x12\x1c\n" +
+	"\tresumable\x18} \x01(\bR\tresumable\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"l\n" +
@@ -3103,7 +3180,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\xee\x04\n" +
+	"\vROLE_DELETE\x10\x05*\x84\x05\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -3127,7 +3204,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x14OPERATION_DIFFERENCE\x10Q\x12\x15\n" +
 	"\x11OPERATION_RECEIVE\x10R\x12\x14\n" +
 	"\x10OPERATION_VERIFY\x10S\x12\x15\n" +
-	"\x11OPERATION_PREPARE\x10T\x12\x12\n" +
+	"\x11OPERATION_PREPARE\x10T\x12\x14\n" +
+	"\x10OPERATION_CANCEL\x10U\x12\x12\n" +
 	"\x0eOPERATION_DISK\x10x\x12\x1a\n" +
 	"\x16OPERATION_DISK_CHANGES\x10y\x12\x17\n" +
 	"\x13OPERATION_DISK_READ\x10z\x12\x17\n" +

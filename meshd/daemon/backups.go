@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"slices"
+	"strings"
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/stream"
@@ -14,24 +15,31 @@ const backupQueueMax = 8
 // backupStreams hands incoming streams to the backup unit, which is a client of the API; see api.StreamBackupAccept. The
 // reactor goroutine owns it.
 type backupStreams struct {
-	mayRestore func(wire.CellID) bool
-	acceptor   *clientStream // waits for the next request, or is nil
-	requests   []*stream.Stream
+	mayRead  func(request *stream.Stream) bool
+	acceptor *clientStream // waits for the next request, or is nil
+	requests []*stream.Stream
 }
 
 func (d *Daemon) bindBackups() {
-	d.backups.mayRestore = d.cell.Authority().MayRestore
+	d.backups.mayRead = d.mayReadBackup
 	d.cell.Serve(wire.StreamBackup, d.backups.serve)
+}
+
+func (d *Daemon) mayReadBackup(request *stream.Stream) bool {
+	if request.Name() == api.BackupRead {
+		return d.cell.Authority().MayRestore(request.Peer())
+	}
+	return d.cell.Authority().MayTransfer(request.Name(), request.Peer(), d.cell.Self())
 }
 
 func (b *backupStreams) serve(request *stream.Stream) {
 	b.dropAbandoned()
 	isHarmless := slices.Contains([]string{api.BackupList, api.BackupNow, api.BackupVerify, api.BackupDigest}, request.Name())
-	readsData := slices.Contains([]string{api.BackupRead, api.BackupChain, api.BackupSalvage}, request.Name())
+	readsData := request.Name() == api.BackupRead || strings.HasPrefix(request.Name(), api.BackupTransfer)
 	switch {
 	case !isHarmless && !readsData:
 		request.Reject(stream.ReasonNotFound)
-	case !isHarmless && !b.mayRestore(request.Peer()): // a backup has the secrets in plaintext
+	case !isHarmless && !b.mayRead(request): // a backup has the secrets in plaintext
 		request.Reject(stream.ReasonRefused)
 	case len(b.requests) == backupQueueMax:
 		request.Reject(stream.ReasonBusy)

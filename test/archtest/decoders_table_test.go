@@ -197,7 +197,7 @@ var unfuzzed = map[string]string{
 	"runnerd/backend LoadProcess":                 delegatesTo + "parseProcess",
 	"runnerd/access networkOf":                    delegatesTo + "parseTraffic",
 	"runnerd/access openGrants":                   delegatesTo + "parse",
-	"cli/volumes volumeClient.chainsOf":           "passes its input to encoding/json",
+	"cli/volumes damageSearch.list":               "passes its input to encoding/json",
 	"meshd/volumes/backups Controller.progressOf": "passes its input to encoding/json",
 	"cli/volumes scanTree":                        "hashes the operator's own files unparsed",
 	"runnerd/backend ReadExit":                    delegatesTo + "parseExit",

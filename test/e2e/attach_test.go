@@ -51,6 +51,10 @@ func (f *fixture) backgroundAs(user *syscall.Credential, cell *cluster.Cell, arg
 	f.t.Helper()
 	c := &command{done: make(chan error, 1)}
 	c.Cmd = exec.CommandContext(f.t.Context(), f.Program("colloid"), append([]string{"--socket", cell.Socket()}, arguments...)...)
+	if isSigned(f.t) {
+		c.Cmd = cell.CLI(f.t.Context(), arguments...)
+	}
+
 	output, err := c.StdoutPipe()
 	if err != nil {
 		f.t.Fatal(err)

@@ -44,7 +44,12 @@ func TestThePrintedRemedyHealsDamagedBackups(t *testing.T) {
 	}
 
 	f, id, repair := startDamagedPhotos(t)
+
+	// A restore reads only the segments that the volume lacks.
+	intact := strings.Fields(f.volume(0, "snapshot"))[0]
+	f.inVolume("rm photo*; sync -f .; fstrim ..")
 	f.backupFails("colloid backups verify", "restore", "db", "--yes")
+	f.volume(0, "restore", intact)
 	f.awaitAlarm("db-0 cannot be restored from backup "+id, true)
 
 	// restic believes that it has the photo, so even a new base has the damage.

@@ -122,6 +122,10 @@ func TestABackupFitsEitherKindOfVolume(t *testing.T) {
 		f.deleteAll()
 
 		f.deploy("replication " + kind + "; volume data /data size=128mb")
+		if files := f.volume(0, "files", "--from", id); !strings.Contains(files, "data/note") {
+			t.Errorf("the backup has the files\n%s", files)
+		}
+
 		f.backup(0, "volume", "restore", "db", "--from", id, "--yes")
 		f.expectServed(2 + i)
 		f.inVolume("grep precious link; test $(stat -c %a:%h note) = 640:2")
@@ -193,23 +197,8 @@ func TestAnInterruptedRestoreWithoutUndoMountsNothing(t *testing.T) {
 
 	command := []string{"volume", "restore", "db", "--from", id, "--yes", "--no-undo"}
 	restore := f.background(f.Cells[0], command...)
-	f.wait("the second download", func(context.Context) error {
-		if !strings.Contains(restore.seen(), "downloaded again") {
-			return fmt.Errorf("the output is %s", restore.seen())
-		}
-		return nil
-	})
-
-	_, restic := f.awaitRestic("/segments.tar")
-	f.wait("the workload to stop", func(context.Context) error {
-		if len(f.owner.Running("hello")) > 0 {
-			return fmt.Errorf("the output is %s", restore.seen())
-		}
-		return unix.Kill(restic, unix.SIGKILL)
-	})
-	if err := <-restore.done; err == nil {
-		t.Fatalf("the restore succeeded: %s", restore.seen())
-	}
+	f.awaitLine(restore, "downloaded again")
+	f.failRestore(restore, "/segments.tar")
 
 	f.awaitOutput(f.Cells[0], "interrupted", "volumes")
 	if len(f.owner.Running("hello")) > 0 {

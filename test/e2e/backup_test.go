@@ -293,17 +293,24 @@ func (f *backupFixture) fill(name string, mebibytes int) {
 func (f *backupFixture) awaitRestic(argument string) (host *cluster.Cell, pid int) {
 	f.t.Helper()
 	for began := time.Now(); time.Since(began) < waitTimeout; time.Sleep(20 * time.Millisecond) {
-		for _, cell := range f.Running() {
-			for _, pid := range cell.Processes() {
-				line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-				if strings.Contains(string(line), "restic\x00") && strings.Contains(string(line), argument) {
-					return cell, pid
-				}
-			}
+		if host, pid = f.findRestic(argument); pid != 0 {
+			return host, pid
 		}
 	}
 
 	f.t.Fatalf("no restic ran with %s", argument)
+	return nil, 0
+}
+
+func (f *backupFixture) findRestic(argument string) (host *cluster.Cell, pid int) {
+	for _, cell := range f.Running() {
+		for _, pid := range cell.Processes() {
+			line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+			if strings.Contains(string(line), "restic\x00") && strings.Contains(string(line), argument) {
+				return cell, pid
+			}
+		}
+	}
 	return nil, 0
 }
 
@@ -550,12 +557,7 @@ func TestInterruptedRestoreStartsNothing(t *testing.T) {
 	f.now()
 	f.deleteAll()
 
-	restore := f.background(f.Cells[0], "restore", "--all")
-	_, restic := f.awaitRestic("/db-0.tar")
-	f.must(unix.Kill(restic, unix.SIGKILL))
-	if err := <-restore.done; err == nil {
-		t.Fatalf("the restore succeeded: %s", restore.seen())
-	}
+	f.failRestore(f.background(f.Cells[0], "restore", "--all"), "/db-0.tar")
 
 	f.awaitOutput(f.Cells[0], "is being restored", "status", "db")
 	f.backupFails("incomplete", "now")
@@ -591,8 +593,23 @@ func TestRestoreNeedsASignature(t *testing.T) {
 		t.Error("the secrets can be read without a signature")
 	}
 
+	// The permission to read a volume ends with its restore.
+	transfer := api.Transfer{Unit: cell, Owner: cell, Backup: id, Source: "db-0", Target: "db-0"}
+	expectRefusal := func() {
+		reply, err := api.SocketDialer(f.Cells[0].Socket()).OpenBackup(cell, transfer.StreamName(), transfer.String())
+		f.must(err)
+		defer reply.Close()
+
+		if n, _ := reply.Read(make([]byte, 1)); n > 0 {
+			t.Error("a volume can be read without a signature")
+		}
+	}
+
+	expectRefusal()
 	f.deleteAll()
 	f.backup(0, "restore", "--all", "--yes")
+	expectRefusal()
+
 	f.expectServed(2)
 	for _, environment := range f.owner.Running("hello") {
 		if !slices.Contains(environment, "TOKEN=hidden") {

@@ -143,7 +143,7 @@ var backupMutants = []mutant{
 	{
 		name:  "backup-stream-has-no-checksum",
 		file:  "ipc/blocks/stream.go",
-		edits: []edit{{"!bytes.Equal(record.Checksum, sum.Sum(nil))", "bytes.Equal(record.Checksum, nil)"}},
+		edits: []edit{{"!bytes.Equal(record.Checksum, r.checksum.Sum(nil))", "bytes.Equal(record.Checksum, nil)"}},
 		suite: suite{"ipc/blocks", "TestOnlyAnIntactStreamIsAccepted"},
 	},
 	{
@@ -163,6 +163,90 @@ var backupMutants = []mutant{
 		file:  "volumed/syncvolume/backup_compare.go",
 		edits: []edit{{"device.Zero(surplus.Offset, surplus.Length)", "device.Zero(surplus.Offset, 0)"}},
 		suite: suite{"volumed/syncvolume", "TestARestoreWritesOnlyTheBlocksThatDiffer"},
+	},
+	{
+		name:  "backup-damaged-base-stays",
+		file:  "addons/backup/findings.go",
+		edits: []edit{{"inARow == 1 || (inARow > 1 && insists)", "inARow < 0"}},
+		suite: suite{"addons/backup", "TestABaseThatSharesTheDamage"},
+	},
+	{
+		name:  "backup-salvage-stops-at-the-damage",
+		file:  "addons/backup/salvage.go",
+		edits: []edit{{"advance += next + 1", "advance += max(next, len(rest))"}},
+		suite: suite{"addons/backup", "TestASalvageLosesOnlyWhatItAnnounces"},
+	},
+	{
+		name:  "backup-day-stores-whole-segments",
+		file:  "addons/backup/disk_plan.go",
+		edits: []edit{{"if isMuchSmaller &&", "if false && isMuchSmaller &&"}},
+		suite: suite{"addons/backup", "TestADayOfScatteredChanges"},
+	},
+	{
+		name:  "backup-rebuilt-cluster-has-no-default",
+		file:  "cli/restore/choice.go",
+		edits: []edit{{"&& continues(listed, name, cluster)", "&& false"}},
+		suite: suite{"cli/restore", "TestARebuiltClusterPrefers"},
+	},
+	{
+		name:  "backup-index-is-unbounded",
+		file:  "volumed/blockd/undo/index.go",
+		edits: []edit{{"x.spare < 0 &&", "false &&"}},
+		suite: suite{"volumed/blockd/undo", "TestAnIndexKeepsOnlyAWindow"},
+	},
+	{
+		name:  "backup-release-snapshot-never-yields",
+		file:  "volumed/blockd/retention.go",
+		edits: []edit{{"!s.isSuperseded || !hasOutgrown(s.id)", "true"}},
+		suite: suite{"volumed/blockd", "TestWhichProtectedSnapshotsYield"},
+	},
+	{
+		name:  "backup-transfer-skips-nothing",
+		file:  "addons/backup/disk_restore.go",
+		edits: []edit{{"a.offer = stream.Offer", ""}},
+		suite: suite{"addons/backup", "TestARestoreReadsOnlyThePartsThatDiffer"},
+	},
+	{
+		name:  "backup-transfer-skips-other-data",
+		file:  "ipc/blocks/offer.go",
+		edits: []edit{{"bytes.Equal(sum[:], offer.Offer)", "bytes.Equal(sum[:], sum[:])"}},
+		suite: suite{"addons/backup", "TestARestoreReadsOnlyThePartsThatDiffer"},
+	},
+	{
+		name:  "backup-transfer-repeats-changed-segments",
+		file:  "addons/backup/disk_restore.go",
+		edits: []edit{{"excluded != nil && a.remainders != nil", "false"}},
+		suite: suite{"addons/backup", "TestAnInterruptedRestoreRepeats"},
+	},
+	{
+		name:  "backup-transfer-returns-a-stale-result",
+		file:  "volumed/transfers.go",
+		edits: []edit{{" && ticket == t.ticket", ""}},
+		suite: suite{"volumed", "TestATransferOutlives"},
+	},
+	{
+		name:  "backup-transfer-for-any-owner",
+		file:  "meshd/cell/authority/authority.go",
+		edits: []edit{{"t.Owner == uint64(owner) && ", ""}},
+		suite: suite{"meshd/cell/authority", "TestASignaturePermitsOneTransfer"},
+	},
+	{
+		name:  "backup-transfer-of-the-largest-first",
+		file:  "cli/restore/order.go",
+		edits: []edit{{"rank(a), rank(b)", "rank(b), rank(a)"}},
+		suite: suite{"cli/restore", "TestTheSmallestProjectStartsFirst"},
+	},
+	{
+		name:  "backup-old-generation-is-newest",
+		file:  "addons/backup/catalog.go",
+		edits: []edit{{"c.dropSuperseded()", ""}},
+		suite: suite{"addons/backup", "TestThePromotedHistoryWins"},
+	},
+	{
+		name:  "backup-old-generation-is-saved",
+		file:  "addons/backup/generations.go",
+		edits: []edit{{"j.catalog.supersedes(c.Generation)", "false"}},
+		suite: suite{"addons/backup", "TestAHostSavesNoSupersededVolume"},
 	},
 }
 

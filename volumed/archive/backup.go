@@ -20,105 +20,117 @@ import (
 // ErrInvalidDiskSize refuses a disk image whose size no volume could have.
 var ErrInvalidDiskSize = errors.New("the backup has an invalid size")
 
-// ReceiveBackup answers OPERATION_RECEIVE and OPERATION_VERIFY. exclusively runs work that changes the replica.
-//
-// The chain is rebuilt in a store of its own. So a slow download holds up no snapshot, and no chunk that the host happens to
-// have can hide that the backup lacks it.
-func ReceiveBackup(ctx context.Context, host *volume.Host, conn *volumepb.Conn, r *replica.Replica, q *volumepb.Request,
-	result *volumepb.Reply, exclusively func(work func() error) error) error {
-	directory := r.Temporary()
+// Receive answers OPERATION_RECEIVE. exclusively runs work that changes the replica.
+func (d Download) Receive(ctx context.Context, exclusively func(work func() error) error) error {
+	return d.withStore(false, func(store *cas.Store) error {
+		read := d.readDiskFiles
+		if d.Request.DiskSize == 0 {
+			read = d.readFileChain
+		}
+
+		s, err := read(ctx, store)
+		if err != nil {
+			return err
+		}
+		return exclusively(func() error { return d.Replica.Bookmarks.Receive(s, store, cas.HashOf(d.Request.Content)) })
+	})
+}
+
+// Verify answers OPERATION_VERIFY. Its chain comes from conn, and not by a transfer.
+func (d Download) Verify(ctx context.Context, conn *volumepb.Conn) error {
+	return d.withStore(true, func(store *cas.Store) error {
+		chain := upload(conn)
+		defer chain.Close()
+
+		_, err := d.rebuild(ctx, chain, store)
+		d.Result.Damaged = errors.Is(err, snapshot.ErrDamagedChain)
+		return err
+	})
+}
+
+// ServeFiles answers OPERATION_EXPORT and OPERATION_FILES from a temporary copy of the whole backup.
+func (d Download) ServeFiles(ctx context.Context, conn *volumepb.Conn) error {
+	if d.Request.DiskSize != 0 {
+		return explainFull(d.withDisk(ctx, func(root string) error { return ServeTree(ctx, conn, d.Request, root) }))
+	}
+
+	return d.withStore(true, func(store *cas.Store) error {
+		s, err := d.readFileChain(ctx, store)
+		if err != nil {
+			return err
+		}
+		return replica.ServeFiles(conn, d.Request, s, store)
+	})
+}
+
+// ServeTree answers OPERATION_EXPORT and OPERATION_FILES from a mounted file system.
+func ServeTree(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, root string) error {
+	if q.Operation == volumepb.Operation_OPERATION_EXPORT {
+		return snapshot.ExportTree(ctx, root, conn, func() error { return volume.ConfirmReads(root) }, q.Paths...)
+	}
+
+	send := func(files []*volumepb.File) error { return conn.Send(&volumepb.Reply{Files: files}) }
+	if err := snapshot.ListTree(ctx, root, q.Paths, int(q.Depth), send); err != nil {
+		return err
+	}
+	return volume.ConfirmReads(root)
+}
+
+// withStore gives work a temporary store. So a slow download holds up no snapshot, and no chunk that the host happens to have can
+// hide that the backup lacks it. With sparesHistory, the store causes the eviction of no snapshot.
+func (d Download) withStore(sparesHistory bool, work func(*cas.Store) error) error {
+	directory := d.Replica.Temporary()
 	defer disk.RemoveTemporary(directory)
 
 	store, err := cas.Open(directory)
 	if err != nil {
 		return err
 	}
-	store.Reserve = host.Policy().Reserve
 
-	isCheck := q.Operation == volumepb.Operation_OPERATION_VERIFY
-	if isCheck {
-		// A check is not worth the eviction of any snapshot.
+	store.Reserve = d.Host.Policy().Reserve
+	if sparesHistory {
 		space, err := diskbudget.Measure(directory)
 		if err != nil {
 			return err
 		}
 		store.Reserve = replica.HistoryFloor(space, store.Reserve)
 	}
+	return explainFull(work(store))
+}
 
-	var s *snapshot.Snapshot
-	if q.DiskSize == 0 {
-		s, err = readFileChain(ctx, conn, r, store, q, result)
-	} else {
-		s, err = readDiskFiles(ctx, host, conn, r, store, q, result)
-	}
+func explainFull(err error) error {
 	if disk.IsFull(err) {
 		return errors.New("nothing was changed, because the host's disk has too little free space for the backup" + volume.SpaceRemedy)
 	}
-	if err != nil || isCheck {
-		return err
-	}
-	return exclusively(func() error { return r.Bookmarks.Receive(s, store, cas.HashOf(q.Content)) })
+	return err
 }
 
-// readFileChain rebuilds the backup of a snapshot volume that follows a request.
-func readFileChain(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, store *cas.Store, q *volumepb.Request,
-	result *volumepb.Reply) (*snapshot.Snapshot, error) {
-	chain := upload(conn)
-	defer chain.Close()
+// readFileChain downloads the backup of a snapshot volume.
+func (d Download) readFileChain(ctx context.Context, store *cas.Store) (s *snapshot.Snapshot, err error) {
+	err = d.read(ctx, func(unit io.ReadWriter) (err error) {
+		s, err = d.rebuild(ctx, unit, store)
+		return err
+	})
+	d.Result.Damaged = errors.Is(err, snapshot.ErrDamagedChain)
+	return s, err
+}
 
-	s, err := snapshot.ReadChain(ctx, chain, store, cas.HashOf(q.Content), func(bytes int) { r.Progress.Add(uint64(bytes)) })
-	result.Verified = s.Summary().GetContent()
-	result.Damaged = errors.Is(err, snapshot.ErrDamagedChain)
+func (d Download) rebuild(ctx context.Context, chain io.Reader, store *cas.Store) (*snapshot.Snapshot, error) {
+	s, err := snapshot.ReadChain(ctx, chain, store, cas.HashOf(d.Request.Content), d.addProgress)
+	d.Result.Verified = s.Summary().GetContent()
 	if err == nil {
 		_, _ = io.Copy(io.Discard, chain) // the hashes have shown that nothing is missing
 	}
 	return s, err
 }
 
-// readDiskFiles stores the files of the disk image that follows a request as a snapshot. mountd provides a temporary file for the
-// image, and then checks and mounts it.
-func readDiskFiles(ctx context.Context, host *volume.Host, conn *volumepb.Conn, r *replica.Replica, store *cas.Store, q *volumepb.Request,
-	result *volumepb.Reply) (s *snapshot.Snapshot, err error) {
-	if !blocks.ValidImageSize(q.DiskSize) {
-		return nil, ErrInvalidDiskSize
-	}
+func (d Download) addProgress(bytes int) { d.Replica.Progress.Add(uint64(bytes)) }
 
-	directory := volume.MountdDirectory(host.Process.Directory)
-	mountd, err := holder.Dial(directory)
-	if err != nil {
-		return nil, errors.New("the backup is a disk image, which only a host that allows synchronous volumes can read\n" +
-			"  Run `colloid cluster policy add mountd 'sync_volumes true'`.")
-	}
-	defer mountd.Close()
-
-	image, _, err := mountd.Access(holder.Request{Action: holder.Stage, Group: q.Group})
-	if err != nil {
-		return nil, fmt.Errorf("ask mountd for a temporary disk image: %w", err)
-	}
-	defer image.Close()
-
-	if err := image.Truncate(q.DiskSize); err != nil {
-		return nil, err
-	}
-
-	write := func(offset int64, data []byte) error {
-		if volume.SpareSpace(directory) < int64(len(data)) {
-			return disk.ErrFull
-		}
-		_, err := image.WriteAt(data, offset)
-		return err
-	}
-	err = WithDiskStream(conn, result, func(stream io.Reader) error {
-		_, err := blocks.Read(stream, q.DiskSize, write)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-
-	err = volume.Borrow(ctx, mountd, holder.Request{Action: holder.Attach}, func(root string, _ holder.Grant) (err error) {
-		scanner := snapshot.NewScanner(store, root, r.Temporary())
-		scanner.Progress = func(bytes int) { r.Progress.Add(uint64(bytes)) }
+// readDiskFiles downloads a disk image, and stores its files as a snapshot.
+func (d Download) readDiskFiles(ctx context.Context, store *cas.Store) (s *snapshot.Snapshot, err error) {
+	err = d.withDisk(ctx, func(root string) (err error) {
+		scanner := snapshot.NewScanner(store, root, d.Replica.Temporary())
+		scanner.Progress = d.addProgress
 		s, err = scanner.TakeUnrelated(ctx)
 		if err != nil {
 			return err
@@ -128,18 +140,41 @@ func readDiskFiles(ctx context.Context, host *volume.Host, conn *volumepb.Conn, 
 	return s, err
 }
 
-// WithDiskStream passes the disk image that follows a request to read, and describes any damage in the reply.
-func WithDiskStream(conn *volumepb.Conn, result *volumepb.Reply, read func(stream io.Reader) error) error {
-	stream := upload(conn)
-	defer stream.Close()
+// withDisk downloads a disk image, and passes its root directory to work. mountd provides a temporary file for the image, and
+// then checks and mounts it.
+func (d Download) withDisk(ctx context.Context, work func(root string) error) error {
+	if !blocks.ValidImageSize(d.Request.DiskSize) {
+		return ErrInvalidDiskSize
+	}
 
-	err := read(stream)
-	if damage, ok := errors.AsType[*blocks.DamageError](err); ok {
-		result.Damaged = true
-		result.Fallback = damage.Fallback
+	directory := volume.MountdDirectory(d.Host.Process.Directory)
+	mountd, err := holder.Dial(directory)
+	if err != nil {
+		return errors.New("the backup is a disk image, which only a host that allows synchronous volumes can read\n" +
+			"  Run `colloid cluster policy add mountd 'sync_volumes true'`.")
 	}
-	if err == nil {
-		_, _ = io.Copy(io.Discard, stream) // the checksum has shown that nothing is missing
+	defer mountd.Close()
+
+	image, _, err := mountd.Access(holder.Request{Action: holder.Stage, Group: d.Request.Group})
+	if err != nil {
+		return fmt.Errorf("ask mountd for a temporary disk image: %w", err)
 	}
-	return err
+	defer image.Close()
+
+	if err := image.Truncate(d.Request.DiskSize); err != nil {
+		return err
+	}
+
+	write := func(offset int64, data []byte) error {
+		if volume.SpareSpace(directory) < int64(len(data)) {
+			return disk.ErrFull
+		}
+		_, err := image.WriteAt(data, offset)
+		return err
+	}
+	if _, err := d.ReadDisk(ctx, blocks.Receiver{Present: image, Put: write}); err != nil {
+		return err
+	}
+
+	return volume.Borrow(ctx, mountd, holder.Request{Action: holder.Attach}, func(root string, _ holder.Grant) error { return work(root) })
 }

@@ -263,3 +263,32 @@ func TestOnlyUnusedMountsInARowShareASnapshot(t *testing.T) {
 		})
 	}
 }
+
+func TestASharedViewHasItsWritesAndLeavesTheVolumeAlone(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("abc")
+	id := o.takeFor(volumepb.ReasonManual)
+
+	s := o.session()
+	_, err := s.Open(id)
+	mustSucceed(t, err)
+
+	// The second write is a part of a block, and changes nothing.
+	data := make([]byte, extentSize)
+	mustSucceed(t, readerOf(s)(data, 2*extentSize))
+	_, wholeErr := s.WriteAt(data, 0)
+	_, partErr := s.WriteAt(data[512:1024], 2*extentSize+512)
+	mustSucceed(t, errors.Join(wholeErr, partErr, s.Zero(extentSize, extentSize)))
+
+	shared, err := s.Share()
+	mustSucceed(t, err)
+	view, err := o.volume.openView(shared)
+	mustSucceed(t, err)
+	defer view.close()
+
+	_, err = s.Open(id)
+	mustSucceed(t, err)
+	o.expect(view.Read, "c-c")
+	o.expect(readerOf(s), "abc")
+	o.expect(o.Read, "abc")
+}

@@ -13,7 +13,7 @@ import (
 // scratchMemoryMax is the most that a view keeps in memory, in bytes.
 const scratchMemoryMax = 64 << 20
 
-var errScratchFull = errors.New("the disk has too little free space for the blocks that have changed since the view was opened")
+var errScratchFull = errors.New("the disk has too little free space for the blocks in which the view differs from the volume")
 
 // scratchFile holds the extents in which a view differs from the image. A busy workload can make that the whole volume, so
 // the view fails before it would take the room of the volumes.

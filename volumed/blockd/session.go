@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 
 	"colloid.net/internal/audit"
 	"colloid.net/volumed/blockd/undo"
@@ -17,6 +18,7 @@ const sessionsMax = 256
 type session struct {
 	volume *volume // nil if this host has no replica
 	image  view    // nil until one is opened
+	shared uint64  // the ID under which the image has been shared, or 0
 	buffer []byte
 	lost   *undo.LostBlocksError // of the last verification; may be nil
 	// audit durably records a destructive action, or the reason why it is refused.
@@ -94,6 +96,12 @@ func (s *session) execute(call holder.Call, input []byte) (result holder.Result,
 		result, err = s.open(call.ID)
 	case holder.MethodRead:
 		output, err = s.read(call)
+	case holder.MethodWrite, holder.MethodZero, holder.MethodShare:
+		if s.image != nil {
+			result, err = s.changeImage(call, input)
+			break
+		}
+		fallthrough
 	default:
 		result, err = s.executeAsOwner(call, input)
 	}
@@ -157,7 +165,33 @@ func (s *session) open(id uint64) (holder.Result, error) {
 	return holder.Result{Snapshot: described.Snapshot, Size: described.Size, Ranges: described.Used}, nil
 }
 
+// changeImage serves the calls that turn the opened image into a backup. None of them reaches the volume.
+func (s *session) changeImage(call holder.Call, input []byte) (result holder.Result, err error) {
+	switch call.Method {
+	case holder.MethodWrite:
+		return result, s.image.Write(input, call.Range.Offset)
+	case holder.MethodZero:
+		return result, s.image.Zero(call.Range.Offset, call.Range.Length)
+	}
+
+	if snapshot, isSnapshot := s.image.(*snapshotView); isSnapshot {
+		snapshot.failure.Store(nil) // the client has seen each failure, and has replaced the blocks that it could not read
+	}
+
+	s.shared = rand.Uint64() | 1
+	s.volume.sharedViews.Store(s.shared, s.image)
+	s.image = nil
+	result.Snapshot.ID = s.shared
+	return result, nil
+}
+
 func (s *session) closeImage() {
+	if s.shared != 0 {
+		unused, _ := s.volume.sharedViews.LoadAndDelete(s.shared)
+		s.image, _ = unused.(view)
+		s.shared = 0
+	}
+
 	if s.image != nil {
 		s.image.close()
 		s.image = nil

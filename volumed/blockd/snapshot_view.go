@@ -3,11 +3,13 @@ package blockd
 import (
 	"cmp"
 	"errors"
+	"iter"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"colloid.net/ipc/blocks"
 	"colloid.net/volumed/blockd/store"
 	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
@@ -16,7 +18,7 @@ import (
 // reopenDelay is the time between the attempts to read a snapshot of a volume that is being mounted, unmounted or moved.
 const reopenDelay = 100 * time.Millisecond
 
-// snapshotView shows a snapshot. Its own writes, with which ext4 replays the journal, go to a scratch file.
+// snapshotView shows a snapshot. Its own writes, which replay the journal or turn it into a backup, go to a scratch file.
 type snapshotView struct {
 	volume   *volume
 	snapshot undo.Snapshot
@@ -26,11 +28,12 @@ type snapshotView struct {
 	mutex   sync.Mutex
 	reader  *undo.Reader // nil if it has to be opened again
 	scratch scratchFile
-	written map[int64]bool // the offsets of the sectors that scratch holds
+	written blocks.Set // the blocks that scratch holds
+	zeroed  blocks.Set // these are zeros, unless they have been written
 }
 
 func (v *volume) openSnapshot(id uint64, scratch scratchFile) (*snapshotView, error) {
-	view := &snapshotView{volume: v, snapshot: undo.Snapshot{ID: id}, scratch: scratch, written: map[int64]bool{}}
+	view := &snapshotView{volume: v, snapshot: undo.Snapshot{ID: id}, scratch: scratch, written: blocks.Set{}, zeroed: blocks.Set{}}
 	err := view.withReader(func(r *undo.Reader) error {
 		view.snapshot = r.Snapshot()
 		view.used = rangesOfExtents(slices.Values(r.Extents()), view.snapshot.Size)
@@ -113,42 +116,100 @@ func (s *snapshotView) do(offset, length int64, request func() error) error {
 
 func (s *snapshotView) Read(p []byte, offset int64) error {
 	s.volume.daemon.awaitTurn()
-	return s.do(offset, int64(len(p)), func() error {
-		err := s.withReader(func(r *undo.Reader) error {
-			if r.Snapshot().IsUntrusted && !s.snapshot.IsUntrusted {
-				return undo.ErrUntrusted
-			}
-			return r.Read(p, offset)
-		})
+	return s.do(offset, int64(len(p)), func() error { return s.read(p, offset) })
+}
 
-		for at := int64(0); err == nil && at < int64(len(p)); at += store.SectorSize {
-			if s.written[offset+at] {
-				err = s.scratch.Read(p[at:][:store.SectorSize], offset+at)
+// piecesOf splits a range at the boundaries of blocks.
+func piecesOf(offset, length int64) iter.Seq[blocks.Range] {
+	return func(yield func(blocks.Range) bool) {
+		for at, end := offset, offset+length; at < end; {
+			piece := blocks.Range{Offset: at, Length: min(end-at, blocks.Size-at%blocks.Size)}
+			if !yield(piece) {
+				return
 			}
+			at = piece.End()
 		}
-		return err
+	}
+}
+
+// read asks the snapshot only for the blocks that the view has not replaced, because those may have been replaced for being damaged.
+func (s *snapshotView) read(p []byte, offset int64) error {
+	unread := offset
+	for piece := range piecesOf(offset, int64(len(p))) {
+		if s.written.Lacks(piece) && s.zeroed.Lacks(piece) {
+			continue
+		}
+		if err := s.readSnapshot(p[unread-offset:piece.Offset-offset], unread); err != nil {
+			return err
+		}
+
+		unread = piece.End()
+		if s.written.Lacks(piece) {
+			clear(piece.In(p, offset))
+		} else if err := s.scratch.Read(piece.In(p, offset), piece.Offset); err != nil {
+			return err
+		}
+	}
+	return s.readSnapshot(p[unread-offset:], unread)
+}
+
+func (s *snapshotView) readSnapshot(p []byte, offset int64) error {
+	if len(p) == 0 {
+		return nil
+	}
+
+	return s.withReader(func(r *undo.Reader) error {
+		if r.Snapshot().IsUntrusted && !s.snapshot.IsUntrusted {
+			return undo.ErrUntrusted
+		}
+		return r.Read(p, offset)
 	})
 }
 
 func (s *snapshotView) Write(p []byte, offset int64) error {
-	return s.do(offset, int64(len(p)), func() error {
-		for at := int64(0); at < int64(len(p)); at += store.SectorSize {
-			s.written[offset+at] = true
+	return s.do(offset, int64(len(p)), func() error { return s.write(p, offset) })
+}
+
+func (s *snapshotView) write(p []byte, offset int64) error {
+	for piece := range piecesOf(offset, int64(len(p))) {
+		block := blocks.Range{Offset: piece.Offset - piece.Offset%blocks.Size, Length: blocks.Size}
+		if piece != block && s.written.Lacks(block) {
+			if err := s.copyToScratch(block); err != nil {
+				return err
+			}
 		}
-		return s.scratch.Write(p, offset)
+		s.written.Add(block)
+	}
+	return s.scratch.Write(p, offset)
+}
+
+func (s *snapshotView) copyToScratch(block blocks.Range) error {
+	data := make([]byte, block.Length)
+	if err := s.read(data, block.Offset); err != nil {
+		return err
+	}
+	return s.scratch.Write(data, block.Offset)
+}
+
+// Zero takes no space for whole blocks, because a backup may lack most of what the snapshot has.
+func (s *snapshotView) Zero(offset, length int64) error {
+	return s.do(offset, length, func() error {
+		for piece := range piecesOf(offset, length) {
+			if piece.Length == blocks.Size && s.written.Lacks(piece) {
+				s.zeroed.Add(piece)
+			} else if err := s.write(make([]byte, piece.Length), piece.Offset); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 }
 
-func (s *snapshotView) Zero(offset, length int64) error {
-	zeros := make([]byte, extentSize)
-	for done := int64(0); done < length; done += extentSize {
-		if err := s.Write(zeros[:min(extentSize, length-done)], offset+done); err != nil {
-			return err
-		}
+func (s *snapshotView) Flush() error {
+	if s.scratch.room() < 0 && s.scratch.allocated() > scratchMemoryMax { // the volumes need the space
+		s.failure.CompareAndSwap(nil, &errScratchFull)
 	}
-	return nil
+	return *cmp.Or(s.failure.Load(), new(error))
 }
-
-func (s *snapshotView) Flush() error { return *cmp.Or(s.failure.Load(), new(error)) }
 
 func (s *snapshotView) Size() (int64, error) { return s.snapshot.Size, nil }

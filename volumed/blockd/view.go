@@ -32,6 +32,10 @@ type view interface {
 
 // openView returns a view of a snapshot, or of the present data for the ID 0.
 func (v *volume) openView(id uint64) (opened view, err error) {
+	if shared, exists := v.sharedViews.LoadAndDelete(id); exists {
+		return shared.(view), nil
+	}
+
 	scratch, err := openScratch(v.directory)
 	if err != nil {
 		return nil, err

@@ -66,6 +66,7 @@ type volume struct {
 	last     replica.Status // at the last step
 	active   time.Time      // when the volume last showed a change, or had no leader
 
+	sharedViews sync.Map       // by ID, until a holder takes them; see holder.Session.Share
 	presentView sync.Mutex     // held while a view of the present data is open, because a store has only one
 	background  sync.WaitGroup // operations on the files that run without the mutex
 

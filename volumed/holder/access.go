@@ -16,6 +16,8 @@ type Request struct {
 	// Group and Snapshot are for a request to mountd.
 	Group    string `json:",omitzero"`
 	Snapshot uint64 `json:",omitzero"`
+	// MustCheck is set for the View of a backup, which e2fsck must find consistent before the kernel mounts it.
+	MustCheck bool `json:",omitzero"`
 }
 
 // Action is what a Request asks for.

@@ -105,6 +105,7 @@ const (
 	MethodDelete      Method = "delete"
 	MethodOpen        Method = "open"
 	MethodRead        Method = "read"
+	MethodShare       Method = "share"
 	MethodChanges     Method = "changes"
 	MethodVerify      Method = "verify"
 	MethodWaive       Method = "waive"
@@ -316,6 +317,13 @@ func (s *Session) ReadAt(p []byte, offset int64) (n int, err error) {
 	return n, nil
 }
 
+// Share returns an ID under which one View can mount the opened image, with all that has been written to it. The ID is valid until
+// the session opens another image or ends.
+func (s *Session) Share() (id uint64, err error) {
+	result, err := s.call(Call{Method: MethodShare})
+	return result.Snapshot.ID, err
+}
+
 // Changes returns the blocks outside which two trusted snapshots are equal. The id 0 stands for the present
 // data, which nothing may change meanwhile.
 func (s *Session) Changes(base, id uint64) (Changes, error) {
@@ -349,7 +357,7 @@ func (s *Session) BeginImport(size int64, undo Undo) error {
 	return err
 }
 
-// WriteAt writes whole sectors to a detached device during an import.
+// WriteAt writes whole sectors to the opened image, which is a private copy. Without one, it writes to a detached device during an import.
 func (s *Session) WriteAt(p []byte, offset int64) (n int, err error) {
 	for piece := range slices.Chunk(p, ExtentSize) {
 		call := Call{Method: MethodWrite, Range: Range{Offset: offset + int64(n)}}
@@ -361,7 +369,7 @@ func (s *Session) WriteAt(p []byte, offset int64) (n int, err error) {
 	return n, nil
 }
 
-// Zero is like WriteAt with zeros. The range may reach beyond the end of the device.
+// Zero is like WriteAt with zeros. In an import, the range may reach beyond the end of the device.
 func (s *Session) Zero(offset, length int64) error {
 	_, err := s.call(Call{Method: MethodZero, Range: Range{offset, length}})
 	return err

@@ -58,6 +58,7 @@ type keeper struct {
 	growth   failedGrowth
 
 	onlyCheck   bool      // the holder checks its view instead of mounting it
+	mustCheck   bool      // the view may be mounted only after a check
 	unmountable time.Time // when damage made the mount fail; zero otherwise
 
 	job        *job // nil unless one is waiting
@@ -116,7 +117,7 @@ func hold(directory string, h holding) error {
 		return err
 	}
 
-	k := &keeper{directory: directory, onlyCheck: h.OnlyCheck, lease: time.Now(), results: make(chan stepResult, 1)}
+	k := &keeper{directory: directory, onlyCheck: h.OnlyCheck, mustCheck: h.MustCheck, lease: time.Now(), results: make(chan stepResult, 1)}
 	k.trimmer.finished = time.Now()
 	var random [8]byte
 	rand.Read(random[:])
@@ -330,7 +331,7 @@ func (k *keeper) startStep() {
 		k.running = "format"
 	case k.order.Goal != holder.Mount || !k.unmountable.IsZero():
 		return
-	case k.onlyCheck:
+	case k.onlyCheck || k.mustCheck:
 		k.running = "check"
 	case !k.report.Mounted:
 		k.running = "mount"
@@ -383,6 +384,9 @@ func (k *keeper) finishStep(result stepResult) error {
 		k.growth = failedGrowth{time.Now(), k.report.Problem}
 	case result.err != nil:
 		return result.err
+	case step == "check" && k.mustCheck:
+		k.mustCheck = false
+		return checkBackup(result)
 	case step == "check":
 		fmt.Print(result.output)
 		return errUnmounted

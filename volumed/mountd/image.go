@@ -54,13 +54,8 @@ func holdImage(directory, _ string) error {
 		return runStep(command)
 	}
 
-	v, err := step("check").verdict()
-	if err != nil {
+	if err := checkBackup(step("check")); err != nil {
 		return err
-	}
-	if !v.Clean {
-		return errors.New("the backup's file system is damaged: choose an earlier backup, or restore this one into a synchronous " +
-			"volume, which repairs it")
 	}
 	if err := step("mount").err; err != nil {
 		return err
@@ -70,4 +65,14 @@ func holdImage(directory, _ string) error {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	}
 	return unmount(directory)
+}
+
+// checkBackup fails unless a check has found the file system of a backup consistent.
+func checkBackup(check stepResult) error {
+	v, err := check.verdict()
+	if err != nil || v.Clean {
+		return err
+	}
+	return errors.New("the backup's file system is damaged: choose an earlier backup, or restore this one into a synchronous " +
+		"volume, which repairs it")
 }

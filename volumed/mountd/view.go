@@ -32,6 +32,7 @@ type holding struct {
 	Snapshot uint64 // that the view shows, or 0 for the present data
 	// OnlyCheck makes the holder check its view instead of mounting it.
 	OnlyCheck bool
+	MustCheck bool // see holder.Request
 
 	image *os.File // if set, it is mounted instead of a volume
 }
@@ -133,7 +134,7 @@ func (d *daemon) provideSnapshot(c client, request holder.Request) error {
 	if err := d.allow(fmt.Sprintf("mount snapshot %016x of volume %s", request.Snapshot, request.Group)); err != nil {
 		return err
 	}
-	return d.provideAnyView(c, holding{Blockd: d.blockd(), Group: request.Group, Snapshot: request.Snapshot})
+	return d.provideAnyView(c, holding{Blockd: d.blockd(), Group: request.Group, Snapshot: request.Snapshot, MustCheck: request.MustCheck})
 }
 
 // allow checks the host's policy for a mount, and records the decision.

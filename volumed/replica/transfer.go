@@ -98,14 +98,18 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 	return reply, err
 }
 
+// ServeFiles answers OPERATION_EXPORT and OPERATION_FILES from a snapshot in a store.
+func ServeFiles(conn *volumepb.Conn, q *volumepb.Request, s *snapshot.Snapshot, store *cas.Store) error {
+	if q.Operation == volumepb.Operation_OPERATION_EXPORT {
+		return s.Export(store, conn, q.Paths...)
+	}
+	return s.List(store, q.Paths, int(q.Depth), func(files []*volumepb.File) error { return conn.Send(&volumepb.Reply{Files: files}) })
+}
+
 func (r *Replica) serveSnapshot(conn *volumepb.Conn, q *volumepb.Request, s *snapshot.Snapshot, reply *volumepb.Reply) error {
 	switch q.Operation {
-	case volumepb.Operation_OPERATION_EXPORT:
-		return s.Export(r.Store, conn, q.Paths...)
-	case volumepb.Operation_OPERATION_FILES:
-		return s.List(r.Store, q.Paths, int(q.Depth), func(files []*volumepb.File) error {
-			return conn.Send(&volumepb.Reply{Files: files})
-		})
+	case volumepb.Operation_OPERATION_EXPORT, volumepb.Operation_OPERATION_FILES:
+		return ServeFiles(conn, q, s, r.Store)
 	case volumepb.Operation_OPERATION_DIFFERENCE:
 		if len(q.Base) == 0 {
 			return s.WriteIndex(r.Store, conn)

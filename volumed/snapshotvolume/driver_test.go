@@ -37,7 +37,7 @@ func start(t *testing.T, directory string) *fixture {
 	f, p := &fixture{t: t}, &helper.Process{Directory: directory + "/volumed"}
 	p.Policy.Path = directory + "/policy"
 	f.must(p.Open())
-	host := volume.NewHost(p, func(ctx context.Context, cell uint64) *os.File { return f.dial(ctx, cell) })
+	host := volume.NewHost(p, func(ctx context.Context, cell uint64, _ string) *os.File { return f.dial(ctx, cell, "") })
 	d, err := Open(host)
 	f.must(err)
 	f.Driver = d
@@ -242,7 +242,7 @@ func (f *fixture) connectTo(source *replica.Replica, before func(*volumepb.Reque
 		}
 	}
 
-	f.dial = func(context.Context, uint64) *os.File {
+	f.dial = func(context.Context, uint64, string) *os.File {
 		pair, _ := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 		go serve(os.NewFile(uintptr(pair[1]), ""))
 		return os.NewFile(uintptr(pair[0]), "")

@@ -24,6 +24,7 @@ func (d *Driver) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(relea
 		return nil, volume.Unknown(q.Group)
 	case q.Operation == volumepb.Operation_OPERATION_LIST:
 		return g.listVolumes()
+	case volume.ReadsFiles(q) && q.Transfer != "":
 	case q.Operation == volumepb.Operation_OPERATION_EXPORT || !volume.IsByOperator(q):
 		return g.replica.Serve(conn, q, hold)
 	case q.Operation == volumepb.Operation_OPERATION_VERIFY:
@@ -48,11 +49,16 @@ func (g *group) listVolumes() (*volumepb.Reply, error) {
 
 func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
 	id := cas.HashOf(q.Snapshot)
+	backup := archive.Download{Host: g.host, Replica: g.replica, Request: q, Result: result}
 	switch q.Operation {
 	case volumepb.Operation_OPERATION_SNAPSHOT:
 		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.requestedSnapshot(ctx, q, result) })
-	case volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_VERIFY:
-		return archive.ReceiveBackup(ctx, g.host, conn, g.replica, q, result, func(work func() error) error {
+	case volumepb.Operation_OPERATION_EXPORT, volumepb.Operation_OPERATION_FILES:
+		return backup.ServeFiles(ctx, conn)
+	case volumepb.Operation_OPERATION_VERIFY:
+		return backup.Verify(ctx, conn)
+	case volumepb.Operation_OPERATION_RECEIVE:
+		return backup.Receive(ctx, func(work func() error) error {
 			return g.do(ctx, func(context.Context, *worker) error { return work() })
 		})
 	case volumepb.Operation_OPERATION_PREPARE:

@@ -87,19 +87,38 @@ type stagedDisk struct {
 	file      *os.File   // has the differing blocks at their own offsets; nil if they do not fit
 	differing blocks.Set // from the snapshot
 	covered   blocks.Set // all blocks that are not zeros
-	lost      blocks.Set // see blocks.ReadSalvaged
+	lost      blocks.Set // see blocks.Receiver
 
 	size, differingBytes int64
 }
 
-// receive compares a stream with a snapshot. It keeps the differing blocks for as long as fits reports true.
-func (s *stagedDisk) receive(stream io.Reader, size int64, snapshot io.ReaderAt, fits func() bool) (err error) {
-	s.size = size
-	s.differing = blocks.Set{}
-	s.covered, err = blocks.ReadSalvaged(stream, size, s.lost, func(offset int64, data []byte) error {
+// stagedImage reads a snapshot with the staged blocks in place of its own.
+type stagedImage struct {
+	*stagedDisk
+	snapshot io.ReaderAt
+}
+
+func (s stagedImage) ReadAt(p []byte, offset int64) (int, error) {
+	if n, err := s.snapshot.ReadAt(p, offset); err != nil {
+		return n, err
+	}
+
+	for _, run := range (blocks.Range{Offset: offset, Length: int64(len(p))}).Where(s.differing.Has) {
+		if _, err := s.file.ReadAt(run.In(p, offset), run.Offset); err != nil { // as when the file has been discarded
+			return 0, err
+		}
+	}
+	return len(p), nil
+}
+
+// receiver compares an image with a snapshot. It keeps the differing blocks for as long as fits reports true.
+func (s *stagedDisk) receiver(snapshot io.ReaderAt, fits func() bool) blocks.Receiver {
+	put := func(offset int64, data []byte) error {
 		for _, run := range differingBlocks(snapshot, offset, data) {
-			s.differing.Add(run)
-			s.differingBytes += run.Length
+			for _, added := range run.Where(s.differing.Lacks) { // an interrupted download repeats some blocks
+				s.differing.Add(added)
+				s.differingBytes += added.Length
+			}
 			if s.file == nil {
 				continue
 			}
@@ -113,8 +132,8 @@ func (s *stagedDisk) receive(stream io.Reader, size int64, snapshot io.ReaderAt,
 			}
 		}
 		return nil
-	})
-	return err
+	}
+	return blocks.Receiver{Size: s.size, Present: stagedImage{s, snapshot}, Put: put, Lost: s.lost}
 }
 
 func (s *stagedDisk) discard() {
@@ -152,13 +171,10 @@ func (s *stagedDisk) apply(device blockDevice, snapshot io.ReaderAt, changed blo
 	return finishImage(device, s.covered, s.size)
 }
 
-// writeStream gives a device the image in a stream. For lost, see blocks.ReadSalvaged.
-func writeStream(device blockDevice, stream io.Reader, size int64, lost blocks.Set) error {
-	covered, err := blocks.ReadSalvaged(stream, size, lost, func(offset int64, data []byte) error { return writeDiffering(device, offset, data) })
-	if err != nil {
-		return err
-	}
-	return finishImage(device, covered, size)
+// receiverFor writes an image to a device that is at least as large. The caller must zero the blocks that the image lacks.
+func receiverFor(device blockDevice, lost blocks.Set) blocks.Receiver {
+	put := func(offset int64, data []byte) error { return writeDiffering(device, offset, data) }
+	return blocks.Receiver{Present: device, Put: put, Lost: lost}
 }
 
 // finishImage zeroes the blocks that an image lacks. The journal keeps its disk space even where it has only zeros, as after mkfs, so that

@@ -61,10 +61,11 @@ func TestARestoreWritesOnlyTheBlocksThatDiffer(t *testing.T) {
 
 	for _, fits := range []bool{true, false} {
 		file, _ := os.Create(t.TempDir() + "/staged")
-		staged := &stagedDisk{file: file}
+		staged := &stagedDisk{file: file, size: size, differing: blocks.Set{}}
 		defer staged.discard()
 
-		err := staged.receive(stream(), size, snapshot, func() bool { return fits })
+		covered, err := staged.receiver(snapshot, func() bool { return fits }).Read(stream())
+		staged.covered = covered
 		if err != nil || staged.differingBytes != 2*blocks.Size || (staged.file != nil) != fits {
 			t.Fatalf("got %+v, %v", staged, err)
 		}
@@ -73,7 +74,10 @@ func TestARestoreWritesOnlyTheBlocksThatDiffer(t *testing.T) {
 		if fits {
 			err = staged.apply(device, snapshot, changed)
 		} else {
-			err = writeStream(device, stream(), size, nil)
+			receiver := receiverFor(device, nil)
+			receiver.Size = size
+			covered, err = receiver.Read(stream())
+			err = errors.Join(err, finishImage(device, covered, size))
 		}
 		if isEqual := bytes.Equal(device.data, deviceOf(saved).data); err != nil || !isEqual || device.written != 3 {
 			t.Errorf("with kept blocks = %v: %v, %d blocks written, equal = %v", fits, err, device.written, isEqual)

@@ -1,13 +1,12 @@
 package syncvolume
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -30,12 +29,16 @@ const (
 	dropTimeout = 5 * time.Second
 )
 
+var errInvalidRange = errors.New("blockd has sent an invalid range")
+
 // preparedDisk is the backup of a synchronous volume between OPERATION_RECEIVE and OPERATION_RESTORE.
 type preparedDisk struct {
 	stagedDisk
-	content  []byte // see volumepb.Request
+	transfer string // see volumepb.Request
 	snapshot uint64 // with which it was compared, or 0
 	received time.Time
+	// isVerified is set once the whole image has arrived. Until then, the blocks are kept so that the download can resume.
+	isVerified bool
 }
 
 // needed returns the space that writing the image takes, with a margin for the extents that it fills only in part.
@@ -54,54 +57,82 @@ func acceptedLoss(q *volumepb.Request) blocks.Set {
 }
 
 // serveDiskRestore answers the requests for which restoresBlocks is true.
-func (g *group) serveDiskRestore(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
-	if !blocks.ValidImageSize(q.DiskSize) {
+func (g *group) serveDiskRestore(ctx context.Context, backup archive.Download) error {
+	switch q := backup.Request; {
+	case !blocks.ValidImageSize(q.DiskSize):
 		return archive.ErrInvalidDiskSize
-	}
-	if q.Operation == volumepb.Operation_OPERATION_RECEIVE {
-		return g.receiveDisk(ctx, conn, q, result)
-	}
-
-	return g.do(ctx, func(ctx context.Context, _ *volumepb.History) error {
-		if g.prepared != nil && !bytes.Equal(g.prepared.content, q.Content) {
-			g.dropPrepared()
-		}
-
-		switch q.Operation {
-		case volumepb.Operation_OPERATION_PREPARE:
-			result.Found = g.hasStagedBlocks(ctx)
-			return nil
-		case volumepb.Operation_OPERATION_RESTORE:
-			return g.restoreDisk(ctx, conn, q, result)
-		}
+	case q.Operation == volumepb.Operation_OPERATION_RECEIVE:
+		return g.receiveDisk(ctx, backup)
+	case q.Operation == volumepb.Operation_OPERATION_RESTORE:
+		return g.do(ctx, func(ctx context.Context, _ *volumepb.History) error { return g.restoreDisk(ctx, backup) })
+	default:
 		return fmt.Errorf("unknown operation %d", q.Operation)
-	})
+	}
 }
 
 // receiveDisk verifies a disk image and checks for space, while the workloads and the volume's snapshots go on.
-func (g *group) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
-	p := &preparedDisk{content: q.Content}
-	p.lost = acceptedLoss(q)
+func (g *group) receiveDisk(ctx context.Context, backup archive.Download) error {
+	q := backup.Request
+	var p *preparedDisk
 	err := g.do(ctx, func(ctx context.Context, _ *volumepb.History) error {
-		g.dropPrepared()
-		taken, err := g.snapshot(ctx, volume.Scheduled)
-		if err != nil {
-			ratelog.Warn("cannot take a snapshot, so the backup is compared with the present data", "volume", g.name, "error", err)
+		if err := g.checkDiskFit(ctx, q); err != nil {
+			return err
 		}
 
-		p.snapshot = taken.ID
-		return g.checkDiskFit(ctx, q)
+		p = g.takePrepared(ctx, q)
+		return nil
 	})
 	if err != nil {
 		return err
 	}
 
-	err = g.withSession(ctx, func(s *holder.Session) error {
+	if !p.isVerified {
+		err = g.stage(ctx, backup, p)
+		p.isVerified = err == nil
+	}
+	if err == nil {
+		err = g.checkUndoSpace(ctx, q, p.needed())
+	}
+
+	backup.Result.Found = p.file != nil
+	backup.Result.Needed = uint64(p.needed())
+	p.received = time.Now()
+	return g.do(g.ctx, func(context.Context, *volumepb.History) error {
+		g.prepared = p
+		volume.Signal(g.wake) // see nextStep
+		if err != nil && !errors.Is(err, archive.ErrUnitAway) {
+			g.dropPrepared()
+		}
+		return err
+	})
+}
+
+// takePrepared returns what an earlier request has received of the same image, or else a new beginning. The caller has the turn.
+func (g *group) takePrepared(ctx context.Context, q *volumepb.Request) *preparedDisk {
+	if p := g.prepared; g.hasStagedBlocks(ctx) && p.transfer == q.Transfer && !q.Discard {
+		g.prepared = nil
+		return p
+	}
+
+	g.dropPrepared()
+	taken, err := g.snapshot(ctx, volume.Scheduled)
+	if err != nil {
+		ratelog.Warn("cannot take a snapshot, so the backup is compared with the present data", "volume", g.name, "error", err)
+	}
+
+	empty := stagedDisk{size: q.DiskSize, differing: blocks.Set{}, lost: acceptedLoss(q)}
+	return &preparedDisk{stagedDisk: empty, transfer: q.Transfer, snapshot: taken.ID}
+}
+
+// stage downloads the rest of an image.
+func (g *group) stage(ctx context.Context, backup archive.Download, p *preparedDisk) error {
+	return g.withSession(ctx, func(s *holder.Session) error {
 		// If the volume is unreadable, the image has the size 0, so all blocks differ.
 		image, err := s.Open(p.snapshot)
 
 		// Without undo, the snapshot could give way in the middle of the restore, and there would be no way back.
-		if err == nil && p.snapshot != 0 && !q.Discard {
+		needsFile := p.file == nil && p.snapshot != 0 && !backup.Request.Discard
+		if err == nil && needsFile {
 			err = s.Keep(restoreDestination, p.snapshot, 0)
 			if err == nil {
 				p.file, err = os.OpenFile(g.directory, os.O_RDWR|unix.O_TMPFILE, 0o600)
@@ -112,27 +143,7 @@ func (g *group) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *volumep
 		}
 
 		fits := func() bool { return volume.SpareSpace(g.directory) > p.needed() }
-		return archive.WithDiskStream(conn, result, func(stream io.Reader) error {
-			return p.receive(stream, q.DiskSize, zeroPadded{s, image.Size}, fits)
-		})
-	})
-	if err == nil {
-		err = g.checkUndoSpace(ctx, q, p.needed())
-	}
-
-	result.Found = p.file != nil
-	result.Needed = uint64(p.needed())
-	p.received = time.Now()
-	return g.do(g.ctx, func(context.Context, *volumepb.History) error {
-		if g.prepared != nil {
-			g.prepared.discard() // that of a concurrent request
-		}
-
-		g.prepared = p
-		volume.Signal(g.wake) // see nextStep
-		if err != nil {
-			g.dropPrepared()
-		}
+		p.covered, err = backup.ReadDisk(ctx, p.receiver(zeroPadded{s, image.Size}, fits))
 		return err
 	})
 }
@@ -146,7 +157,7 @@ func (g *group) checkDiskFit(ctx context.Context, q *volumepb.Request) error {
 	return present.checkFit(int64(min(q.Size, archive.SizeMax)), 0, g.desired().Grows)
 }
 
-// hasStagedBlocks reports whether the prepared image can be restored without its stream. The caller has the turn.
+// hasStagedBlocks reports whether the prepared image still has its blocks and their snapshot. The caller has the turn.
 func (g *group) hasStagedBlocks(ctx context.Context) bool {
 	if g.prepared == nil || g.prepared.file == nil {
 		return false
@@ -188,35 +199,60 @@ func (g *group) expirePrepared() {
 	}
 }
 
-// restoreDisk replaces the device with the prepared image, or with the one that follows the request.
-func (g *group) restoreDisk(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
+// restoreDisk replaces the device with an image. It downloads the image unless its blocks are staged.
+func (g *group) restoreDisk(ctx context.Context, backup archive.Download) error {
+	q := backup.Request
+	if p := g.prepared; p != nil && (p.transfer != q.Transfer || !p.isVerified) {
+		g.dropPrepared()
+	}
 	if err := g.checkDiskFit(ctx, q); err != nil {
 		return err
 	}
-	if !q.Streamed && !g.hasStagedBlocks(ctx) {
-		return errors.New("nothing was changed, because the downloaded blocks had to give way to other data\n" +
-			"  Repeat the command.")
+
+	listing, err := g.list(ctx)
+	if err != nil {
+		return err
+	}
+	if q.Queue && !listing.IsIncomplete {
+		if err := g.checkEmpty(ctx); err != nil {
+			backup.Result.Resumable = true // a client that has joined meanwhile can ask for itself
+			return err
+		}
 	}
 
+	// An earlier attempt has checked for the space, and has taken some of it.
 	needed := int64(min(q.Size, archive.SizeMax))
 	if g.prepared != nil {
 		needed = g.prepared.needed()
+	} else if q.IsNew && hasBegun(listing, q) {
+		needed = 0
 	}
 
+	isStaged := g.hasStagedBlocks(ctx)
 	lost := acceptedLoss(q)
-	if !q.Streamed {
+	if isStaged {
 		lost = g.prepared.lost
 	}
 
-	err := g.importBlocks(ctx, q, q.DiskSize, needed, lost, func(device *holder.Session) error {
-		if !q.Streamed {
+	var canResume bool
+	err = g.importBlocks(ctx, q, q.DiskSize, needed, lost, func(device *holder.Session) error {
+		canResume = true
+		if isStaged {
 			return g.applyStaged(ctx, device)
 		}
-		if err := g.freeSurplus(device, q); err != nil {
+		if err := g.freeSurplus(device, q, listing); err != nil {
 			return err
 		}
-		return archive.WithDiskStream(conn, result, func(stream io.Reader) error { return writeStream(device, stream, q.DiskSize, lost) })
+
+		covered, err := backup.ReadDisk(ctx, receiverFor(device, lost))
+		if err != nil {
+			canResume = !errors.Is(err, archive.ErrUnitAway) && !errors.Is(err, holder.ErrNoSpace)
+			return err
+		}
+		return finishImage(device, covered, q.DiskSize)
 	})
+
+	backup.Result.Resumable = canResume && !backup.Result.Damaged && (q.IsNew || q.Discard)
 	if !volume.IsTemporary(err) {
 		g.dropPrepared()
 	}
@@ -226,15 +262,33 @@ func (g *group) restoreDisk(ctx context.Context, conn *volumepb.Conn, q *volumep
 	return err
 }
 
-// freeSurplus frees old data before a restore without undo, because the hosts may lack the space for both the old and the new.
-func (g *group) freeSurplus(device blockDevice, q *volumepb.Request) error {
-	switch {
-	case !q.Discard:
-		return nil
-	case g.prepared == nil:
-		return zeroOutside(device, nil)
+// checkEmpty guards a queued restore, which begins long after its command has checked that the project is stopped. Another owner
+// may have finished the restore meanwhile, and the workloads may have written since.
+func (g *group) checkEmpty(ctx context.Context) error {
+	present, err := g.measure(ctx)
+	if err == nil && len(present.volumes) > 0 {
+		return errors.New("nothing was changed, because the volume has got data since this restore was queued")
 	}
-	return zeroOutside(device, g.prepared.covered)
+	return err
+}
+
+// hasBegun reports whether a new volume has some or all of the data of a restore.
+func hasBegun(listing holder.Listing, q *volumepb.Request) bool {
+	isResult := func(s holder.Snapshot) bool { return s.Label != "" && s.Label == q.Label.GetId() }
+	return listing.IsIncomplete || slices.ContainsFunc(listing.Snapshots, isResult)
+}
+
+// freeSurplus frees old data before a restore without undo, because the hosts may lack the space for both the old and the new.
+func (g *group) freeSurplus(device blockDevice, q *volumepb.Request, before holder.Listing) error {
+	switch {
+	case !q.Discard || q.IsNew:
+		return nil
+	case g.prepared != nil:
+		return zeroOutside(device, g.prepared.covered)
+	case before.IsIncomplete:
+		return nil // the interrupted attempt has freed it, and its blocks need not be downloaded again
+	}
+	return zeroOutside(device, nil)
 }
 
 func (g *group) applyStaged(ctx context.Context, device *holder.Session) error {
@@ -252,7 +306,7 @@ func (g *group) applyStaged(ctx context.Context, device *holder.Session) error {
 		changed := blocks.Set{}
 		for r := range changes.Ranges() {
 			if !blocks.Range(r).Fits(blocks.ImageMax) {
-				return errors.New("blockd has sent an invalid range")
+				return errInvalidRange
 			}
 			changed.Add(blocks.Range(r))
 		}

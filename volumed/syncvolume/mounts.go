@@ -56,12 +56,15 @@ func (d *Driver) borrowSnapshot(ctx context.Context, group string, id uint64, wo
 	if id == 0 {
 		return holder.ErrNoSnapshot
 	}
+	return d.borrowView(ctx, holder.Request{Action: holder.View, Group: group, Snapshot: id}, work)
+}
 
+func (d *Driver) borrowView(ctx context.Context, request holder.Request, work func(string, holder.Grant) error) error {
 	mountd, err := holder.Dial(volume.MountdDirectory(d.host.Process.Directory))
 	if err != nil {
 		return fmt.Errorf("connect to mountd: %w", err)
 	}
-	return volume.Borrow(ctx, mountd, holder.Request{Action: holder.View, Group: group, Snapshot: id}, work)
+	return volume.Borrow(ctx, mountd, request, work)
 }
 
 // withMount borrows the files of a volume that this cell owns. With stop, work gets the volume itself once its workloads have

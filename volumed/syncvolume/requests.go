@@ -7,7 +7,6 @@ import (
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/archive"
 	"colloid.net/volumed/holder"
-	"colloid.net/volumed/snapshot"
 	"colloid.net/volumed/volume"
 )
 
@@ -17,10 +16,10 @@ func (d *Driver) MayHave(string) bool { return true }
 // Serve implements volume.Driver.
 func (d *Driver) Serve(conn *volumepb.Conn, q *volumepb.Request, _ func(release func())) (*volumepb.Reply, error) {
 	// These store nothing, so they also work on a full disk.
-	switch q.Operation {
-	case volumepb.Operation_OPERATION_LIST:
+	switch {
+	case q.Operation == volumepb.Operation_OPERATION_LIST:
 		return d.listVolumes(q.Group)
-	case volumepb.Operation_OPERATION_EXPORT, volumepb.Operation_OPERATION_FILES:
+	case volume.ReadsFiles(q) && q.Transfer == "":
 		return d.serveFiles(conn, q)
 	}
 
@@ -46,8 +45,12 @@ func (g *group) serve(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply
 	}
 
 	return volume.Operate(g.ctx, conn, g.replica, func(ctx context.Context, result *volumepb.Reply) error {
+		backup := archive.Download{Host: g.host, Replica: g.replica, Request: q, Result: result}
+		if volume.ReadsFiles(q) {
+			return g.serveBackupFiles(ctx, conn, backup)
+		}
 		if restoresBlocks(q) {
-			return g.serveDiskRestore(ctx, conn, q, result)
+			return g.serveDiskRestore(ctx, backup)
 		}
 
 		switch q.Operation {
@@ -58,7 +61,7 @@ func (g *group) serve(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply
 		case volumepb.Operation_OPERATION_CHECK:
 			return g.check(ctx, result)
 		case volumepb.Operation_OPERATION_RECEIVE:
-			return archive.ReceiveBackup(ctx, g.host, conn, g.replica, q, result, func(work func() error) error {
+			return backup.Receive(ctx, func(work func() error) error {
 				return g.do(ctx, func(context.Context, *volumepb.History) error { return work() })
 			})
 		}
@@ -87,17 +90,7 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 
 // serveFiles answers OPERATION_EXPORT and OPERATION_FILES.
 func (d *Driver) serveFiles(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
-	read := func(root string) error {
-		if q.Operation == volumepb.Operation_OPERATION_EXPORT {
-			return snapshot.ExportTree(d.host.Context, root, conn, func() error { return volume.ConfirmReads(root) }, q.Paths...)
-		}
-
-		send := func(files []*volumepb.File) error { return conn.Send(&volumepb.Reply{Files: files}) }
-		if err := snapshot.ListTree(d.host.Context, root, q.Paths, int(q.Depth), send); err != nil {
-			return err
-		}
-		return volume.ConfirmReads(root)
-	}
+	read := func(root string) error { return archive.ServeTree(d.host.Context, conn, q, root) }
 	if q.Operation == volumepb.Operation_OPERATION_EXPORT && len(q.Snapshot) == 0 {
 		return nil, d.withMount(d.host.Context, q.Group, q.Stop, read)
 	}

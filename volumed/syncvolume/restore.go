@@ -173,7 +173,7 @@ func (g *group) dropStaged() {
 // undoFor returns what a request does with the present data, which has the given contents.
 func undoFor(q *volumepb.Request, present *contents) holder.Undo {
 	if q.NoUndo || q.Discard {
-		return holder.Undo{Discard: q.Discard}
+		return holder.Undo{Discard: q.Discard || q.IsNew}
 	}
 
 	reason := volumepb.ReasonBeforeRestore

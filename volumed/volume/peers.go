@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/replica"
 )
@@ -17,8 +18,13 @@ import (
 // PeerTimeout is how long a peer may take to send the next bytes of a reply.
 const PeerTimeout = 30 * time.Second
 
-// Dialer opens a stream to the volumed of another cell. It returns nil if it cannot.
-type Dialer func(ctx context.Context, cell uint64) *os.File
+// Dialer opens a stream to the volumed of a cell or, with an api.Transfer, to its backup unit. It returns nil if it cannot.
+type Dialer func(ctx context.Context, cell uint64, transfer string) *os.File
+
+// DialUnit opens the stream of a transfer. It returns nil if it cannot.
+func (h *Host) DialUnit(ctx context.Context, t api.Transfer) *os.File {
+	return h.dial(ctx, t.Unit, t.String())
+}
 
 // WithPeer connects to a peer, and passes it to work.
 func (h *Host) WithPeer(ctx context.Context, peer replica.Peer, work func(replica.Peer) error) error {
@@ -28,7 +34,7 @@ func (h *Host) WithPeer(ctx context.Context, peer replica.Peer, work func(replic
 // WithSlowPeer is like WithPeer for a peer that may be silent for the given time.
 func (h *Host) WithSlowPeer(ctx context.Context, peer replica.Peer, timeout time.Duration, work func(replica.Peer) error) error {
 	unreachable := fmt.Errorf("no connection to volumed on %016x", peer.Cell)
-	file := h.dial(ctx, peer.Cell)
+	file := h.dial(ctx, peer.Cell, "")
 	if file == nil {
 		return unreachable
 	}
@@ -60,3 +66,6 @@ func (f IdleFile) Write(p []byte) (int, error) {
 	_ = f.File.SetWriteDeadline(time.Now().Add(f.Timeout)) // Write reports a closed file
 	return f.File.Write(p)
 }
+
+// Close implements io.Closer.
+func (f IdleFile) Close() error { return f.File.Close() }

@@ -70,5 +70,13 @@ var routine = []volumepb.Operation{
 
 // IsByOperator reports whether a request is an operator's command, which is audited and ends its stream.
 func IsByOperator(q *volumepb.Request) bool {
+	if q.Transfer != "" {
+		return true
+	}
 	return q.Operation >= volumepb.Operation_OPERATION_SNAPSHOT && !slices.Contains(routine, q.Operation)
+}
+
+// ReadsFiles reports whether a request lists or exports files.
+func ReadsFiles(q *volumepb.Request) bool {
+	return q.Operation == volumepb.Operation_OPERATION_EXPORT || q.Operation == volumepb.Operation_OPERATION_FILES
 }

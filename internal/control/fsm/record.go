@@ -163,9 +163,11 @@ func describe(s *trust.Statement) ledger.Entry {
 		return ledger.Entry{Action: "unfreeze"}
 	case kind+"." == trust.PrefixRestore:
 		return ledger.Entry{Action: "overwrite-volumes", Subject: name}
+	case kind+"." == trust.PrefixTransfer && len(s.Value) == 0:
+		return ledger.Entry{Action: "end-transfer", Subject: name}
 	case isRemoval:
 		return ledger.Entry{Action: "remove-volume", Subject: volume}
 	}
 
-	return ledger.Entry{Action: kind, Subject: name} // freeze, admit or revoke
+	return ledger.Entry{Action: kind, Subject: name} // freeze, admit, revoke or transfer
 }

@@ -614,6 +614,24 @@ func (c *Controller) MayRestore(id wire.CellID) bool {
 	})
 }
 
+// MayTransfer reports whether a cell may open the named stream to the backup unit of another; see api.Transfer.
+func (c *Controller) MayTransfer(stream string, owner, unit wire.CellID) bool {
+	if !c.active {
+		return true
+	}
+
+	permits := func(s *trust.Statement) bool {
+		t, err := api.ParseTransfer(string(s.Value))
+		return err == nil && t.Owner == uint64(owner) && t.Unit == uint64(unit) && t.StreamName() == stream
+	}
+	for subject, heads := range c.trustStore.Heads {
+		if strings.HasPrefix(subject, trust.PrefixTransfer) && slices.ContainsFunc(heads, permits) {
+			return true
+		}
+	}
+	return false
+}
+
 // Open authorizes an encoded statement about a key. It returns its value and a function that stores it.
 func (c *Controller) Open(key string, statement []byte) (value []byte, write func(done func(error)), err error) {
 	s, err := c.decode(statement)

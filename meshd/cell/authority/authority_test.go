@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller/controllertest"
 	"colloid.net/meshd/mesh/wire"
@@ -285,4 +286,32 @@ func TestRevisionOfARemovedKeyDoesNotSpread(t *testing.T) {
 	c.receive(roster("root", 2)...)
 	c.receive(late) // from a cell that was cut off
 	c.expectSpec(t, "spread.shop-back", "")
+}
+
+func TestASignaturePermitsOneTransferUntilItIsWithdrawn(t *testing.T) {
+	const subject = trust.PrefixTransfer + "shop-0"
+	signed := api.Transfer{Unit: 1, Owner: 2, Backup: "b1", Source: "shop-0", Target: "shop-0"}
+	other := signed
+	other.Source = "bank-0"
+
+	c := newSignedCell()
+	may := c.authority.MayTransfer
+	c.receive(c.sign("shop", subject, signed.String()))
+	if may(signed.StreamName(), 2, 1) {
+		t.Error("a deploy key has permitted a transfer")
+	}
+
+	c.receive(c.sign("admin", subject, signed.String()))
+	c.Run(time.Hour)
+	if !may(signed.StreamName(), 2, 1) {
+		t.Error("the signed transfer is refused")
+	}
+	if may(other.StreamName(), 2, 1) || may(signed.StreamName(), 3, 1) || may(signed.StreamName(), 2, 3) {
+		t.Error("the signature covers another volume, owner or unit")
+	}
+
+	c.receive(c.sign("admin", subject, ""))
+	if may(signed.StreamName(), 2, 1) {
+		t.Error("the permission outlasts its restore")
+	}
 }

@@ -128,6 +128,10 @@ func (r reporter) describe() api.VolumeStatus {
 		Epoch: r.epoch(), Failover: "quorum", Bytes: uint64(cmp.Or(s.GetUsed(), r.usedEarlier())), Capacity: uint64(s.GetSize()),
 		Serving: s.GetServing() && r.available(owner), Factor: len(r.members())}
 
+	if id := identityOf(s); id.volume != 0 {
+		v.Generation = api.Generation{Volume: fmt.Sprintf("%016x", id.volume), Promotions: id.recoveries()}
+	}
+
 	v.Committed.Epoch = v.Epoch
 	v.RoomBytes = uint64(s.GetRoomMib()) << 20
 	v.HistoryBytes = uint64(s.GetHistory().GetSizeMib()) << 20

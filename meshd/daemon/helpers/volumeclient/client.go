@@ -65,13 +65,34 @@ func (c *Client) Event(event *volumepb.Event) error {
 	case *volumepb.Event_History:
 		c.SyncVolumes.HistoryStatus(body.History)
 	case *volumepb.Event_Dial:
-		p := newPipe(c.Link)
-		if s, err := c.Streams().Open(wire.CellID(body.Dial.Cell), wire.StreamVolume, []byte("volume"), nil, p); err == nil {
-			p.connect(s, &volumepb.Connect{Dial: body.Dial.Number, Restricted: true})
-		}
+		c.dial(body.Dial)
 	}
 
 	return nil
+}
+
+// dial opens a stream for volumed, whose request times out if that fails.
+func (c *Client) dial(d *volumepb.Dial) {
+	cell := wire.CellID(d.Cell)
+	kind, name := wire.StreamVolume, "volume"
+	var target string
+	if d.Transfer != "" {
+		// Any member can claim to have backups, so the receiving cell needs the signature too.
+		t, err := api.ParseTransfer(d.Transfer)
+		if err != nil || !c.Authority.MayTransfer(t.StreamName(), wire.CellID(t.Owner), cell) {
+			return
+		}
+		kind, name, target = wire.StreamBackup, t.StreamName(), t.Target
+	}
+
+	p := newPipe(c.Link)
+	s, err := c.Streams().Open(cell, kind, []byte(name), nil, p)
+	if err != nil || p.over {
+		return
+	}
+
+	p.release = c.SyncVolumes.Borrow(target)
+	p.connect(s, &volumepb.Connect{Dial: d.Number, Restricted: true})
 }
 
 // Accept serves an incoming volume stream.
