@@ -75,6 +75,10 @@ func TestEveryBackupOfARandomHistoryRestoresWithoutColloid(t *testing.T) {
 	for began := time.Now(); time.Since(began) < duration; {
 		h.random.Shuffle(len(names), func(i, k int) { names[i], names[k] = names[k], names[i] })
 		for _, name := range names {
+			if time.Since(began) > duration {
+				break
+			}
+
 			cells.watchdog.Reset(3 * syncWatchdogPeriod)
 			t.Logf("%v: %s", time.Since(began).Round(time.Second), name)
 			steps[name]()
@@ -156,17 +160,14 @@ func (h *backupHistory) trim() {
 		h.random.IntN(8), h.random.IntN(1024), h.random.IntN(8)))
 }
 
-// resize grows the device. The file system follows only where the test has CAP_SYS_RESOURCE.
+// resize grows the device. Without CAP_SYS_RESOURCE, the file system follows only at the next import, and further growth waits for that.
 func (h *backupHistory) resize() {
 	h.sizeMiB += 1 + h.random.IntN(9)
 	file := (&syncCounter{volumeFixture: h.volumeFixture}).file(fmt.Sprintf("volume data /data size=%dmb; update min_ready=1s", h.sizeMiB))
 	h.colloid("apply", allowTemporary, "-f", file)
-	h.wait("the new size", func(ctx context.Context) error {
-		s, err := h.Cells[0].Status(ctx)
-		if err == nil && (len(s.Volumes) == 0 || s.Volumes[0].Capacity < uint64(h.sizeMiB)<<20) {
-			err = fmt.Errorf("want %d MiB, and got %+v for %+v", h.sizeMiB, s.Volumes, s.Workloads)
-		}
-		return err
+	h.awaitStatus("the new size", func(s *api.Status) bool {
+		isRefused := slices.ContainsFunc(s.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, "CAP_SYS_RESOURCE") })
+		return isRefused || (len(s.Volumes) > 0 && s.Volumes[0].Capacity >= uint64(h.sizeMiB)<<20)
 	})
 	h.look()
 }
