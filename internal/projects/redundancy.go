@@ -133,7 +133,7 @@ func (c copies) describe(status *api.Status) Redundancy {
 		}
 	case c.failsOver:
 		r.Summary = count + " copies, automatic failover"
-		r.Cost = "If a host dies, another host takes over by itself. " + loss
+		r.Cost = "If a host dies, another host takes over its volumes. " + loss
 	default:
 		r.Summary = count + " copies, manual failover"
 		r.Cost = "If a host dies, its projects are down until you run `colloid volumes promote --from HOST`. " + loss

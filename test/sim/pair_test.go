@@ -3,6 +3,7 @@ package sim
 import (
 	"encoding/json"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -140,6 +141,24 @@ func TestPromotingTheSpareOfTwoLosesNothing(t *testing.T) {
 	owner.Boot()
 	c.awaitCopies(2)
 	c.awaitWrite(time.Second)
+}
+
+func TestTheAlarmNamesTheTakeoverEvenIfTheDeadOwnerIsForgottenFirst(t *testing.T) {
+	c := newSmallCluster(t, 2)
+	owner, spare := c.pair()
+	command := "promote --from " + owner.ID().String()
+	owner.PowerOff()
+	run(t, c.World, time.Minute)
+	spare.terminal().forget(owner.ID(), func(cell.Response) {})
+	run(t, c.World, time.Minute)
+
+	alarms := statusOf(t, spare).Alarms
+	if !slices.ContainsFunc(alarms, func(a api.Alarm) bool { return strings.Contains(a.Hint, command) }) {
+		t.Errorf("no alarm names the command: %+v", alarms)
+	}
+
+	c.promote(spare)
+	c.awaitWrite(10 * time.Second)
 }
 
 func TestAShutdownOfOneOfTwoHostsNeedsNoOperator(t *testing.T) {

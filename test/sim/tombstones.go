@@ -174,6 +174,11 @@ func (g *tombstoneTracker) collected(w *World) error {
 
 // leak describes a tombstone that should have been freed, or returns "".
 func (g *tombstoneTracker) leak(w *World) string {
+	// Its disk may be a backup from before it had peers, so such a cell keeps its tombstones for a day after a restart.
+	if w.exempt(len(w.nodes) == 1, "TOMBSTONE, the cell has no peer") {
+		return ""
+	}
+
 	members := make(map[wire.CellID]bool)
 	for _, n := range w.nodes {
 		members[n.ID()] = !g.lost[n]

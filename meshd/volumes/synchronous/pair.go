@@ -40,19 +40,22 @@ func (t triage) isStale(cell wire.CellID) bool {
 	return works(t.reports[cell]) && (wasLeftBehind || t.isBehind(own))
 }
 
-// takeoverHint says how to go on without the owner of two replicas. It returns "" unless the spare is sound.
+// takeoverHint says how to go on without the dead one of two replicas. It returns "" unless the other is sound.
 func (t triage) takeoverHint() string {
-	owner, _ := t.owner()
 	isSound := func(m *blockpb.Member) bool {
 		cell := wire.CellID(m.Cell)
 		return t.isUp(m) && t.reports[cell].Status.Complete && !t.isStale(cell)
 	}
-	if q := t.quorum(); owner == 0 || t.alive(owner) || q.size() != 2 || q.count(isSound) == 0 {
+
+	q := t.quorum()
+	i := slices.IndexFunc(q.voters, func(m *blockpb.Member) bool { return !t.alive(wire.CellID(m.Cell)) })
+	if i < 0 || q.size() != 2 || q.count(isSound) == 0 {
 		return ""
 	}
 
+	dead := wire.CellID(q.voters[i].Cell)
 	return fmt.Sprintf("Bring %v back. Or make sure that it is off, and take over all its projects with `%s`.",
-		owner, cmdline.Format("colloid volumes promote --from %s", owner.String()))
+		dead, cmdline.Format("colloid volumes promote --from %s", dead.String()))
 }
 
 // hasDiverged reports whether a replica has stopped because its history differs from that of the other.

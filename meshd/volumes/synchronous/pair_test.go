@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -136,5 +137,27 @@ func TestDivergedReplicasWaitForAnOperator(t *testing.T) {
 	c.wait(time.Second)
 	if err != nil || c.command.Action != blockpb.Action_ACTION_RECOVER {
 		t.Errorf("the promotion returns %v, and the command is %v", err, c.command)
+	}
+}
+
+// loneBoot is the host of a cell that boots alone, and therefore cannot publish.
+type loneBoot struct{ *cell }
+
+func (loneBoot) Self() controller.Self {
+	return controller.Self{ID: 1, Booting: true, BootsAlone: true}
+}
+func (loneBoot) Publish(string, []byte) {}
+
+func TestAHostThatBootsAloneBelievesItsBlockdAndNotItsOldRecord(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	c.Publish(keyOf(hostName, "sync", 1), encode(&blockpb.Host{Port: 1, Refusal: "mountd is not running"}))
+	c.c.host = loneBoot{c}
+	c.wait(2 * time.Second)
+
+	var status api.Status
+	c.c.Status(&status)
+	if status.HasAlarm(api.AlarmVolumeCannotTakeOver) || len(status.SyncRefusals) > 0 {
+		t.Errorf("got the alarms %v and the refusals %v", status.Alarms, status.SyncRefusals)
 	}
 }
