@@ -50,6 +50,16 @@ func (c *Controller) IsPrepared(d *Demand, destination wire.CellID) bool {
 	return d == nil || c.workloads.IsPrepared(d.Keys[0], d.slot, destination)
 }
 
+// CanStop reports whether this cell could now stop the instances that use a group.
+func (c *Controller) CanStop(d *Demand) bool {
+	return d == nil || c.workloads.CanStop(d.Keys[0], d.slot)
+}
+
+// HasCrashedOn reports whether one of a group's workloads has recently kept exiting on a cell.
+func (c *Controller) HasCrashedOn(d *Demand, cell wire.CellID) bool {
+	return d != nil && c.workloads.HasCrashedOn(d.Keys[0], d.slot, cell)
+}
+
 // IsReleaseGood reports whether the current release of each project that uses a group is good.
 func (c *Controller) IsReleaseGood(d *Demand) bool {
 	for _, key := range d.Keys {

@@ -64,6 +64,10 @@ type Workloads interface {
 	Candidates(key string, slot uint16) []wire.CellID
 	// IsPrepared reports whether a cell has the images of the local instances that use a replica's volumes.
 	IsPrepared(key string, slot uint16, cell wire.CellID) bool
+	// CanStop reports whether this cell could now stop its instances that use a replica's volumes.
+	CanStop(key string, slot uint16) bool
+	// HasCrashedOn reports whether a user of a replica's volumes has recently kept exiting on a cell.
+	HasCrashedOn(key string, slot uint16, cell wire.CellID) bool
 	// IsReleaseGood reports whether all workloads of a workload's project have proven their desired revisions.
 	IsReleaseGood(key string) bool
 	// Retry ends the backoff of a workload's local instances.

@@ -360,10 +360,13 @@ func (ty *tenancy) moveWithLead(view *workloadView, from wire.CellID) wire.CellI
 	return to
 }
 
-// mayFollow reports whether a member can be stopped and started again, and can expect to work on a cell.
+// mayFollow reports whether a member can be stopped and started again, and can expect to work on a cell. A reservation that was
+// sent to a cell which placement avoids would be released and made again without end.
 func (ty *tenancy) mayFollow(t tenant, to wire.CellID) bool {
+	cell, affinity := &ty.cells.get(to).Cell, placement.Affinity{LimitMiB: t.spec.MemoryMiB}
+	isOpen := !cell.Closed && affinity.MayFollow(cell) && ty.canHost(cell, 0, []tenant{t})
 	isMovable := t.view.isMovableService() && !t.view.frozen && t.spec.Restart != workload.RestartNever
-	return isMovable && !ty.cells.get(to).IsSmallerThan(t.spec.MemoryMiB) && !ty.hasFailedOn(to, t)
+	return isMovable && isOpen && !ty.hasFailedOn(to, t)
 }
 
 // hasFailedOn reports whether a service has recently kept failing on a cell.

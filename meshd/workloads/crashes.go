@@ -88,6 +88,12 @@ func (h *history) expireCrashMarks(view *workloadView) {
 	}
 }
 
+// HasCrashedOn reports whether a cell has a mark for a user of a replica's volumes.
+func (o *Orchestrator) HasCrashedOn(key string, slot uint16, cell wire.CellID) bool {
+	view := o.views.workloads[key]
+	return view != nil && o.views.hasCrashedOn(cell, o.tenancy.tenants(view, slot, false)...)
+}
+
 // hasCrashedOn reports whether a cell has a mark for one of the tenants.
 func (v *views) hasCrashedOn(cell wire.CellID, tenants ...tenant) bool {
 	return slices.ContainsFunc(tenants, func(t tenant) bool {

@@ -36,6 +36,23 @@ func (o *Orchestrator) IsPrepared(key string, slot uint16, to wire.CellID) bool 
 	return true
 }
 
+// CanStop reports whether runnerd takes commands, or else no user of a replica's volumes runs here.
+func (o *Orchestrator) CanStop(key string, slot uint16) bool {
+	view := o.views.workloads[key]
+	if view == nil || o.cells.mode.acts {
+		return true
+	}
+
+	for _, member := range o.views.groups[view.group] {
+		for cell, instance := range member.instancesOf(slot) {
+			if cell == o.self && instance.IsRunning() {
+				return false
+			}
+		}
+	}
+	return true
+}
+
 // missingInstance returns a stand-in for the instance of a service that the owner of its volumes cannot run, while another
 // user of those volumes serves there. Otherwise it returns nil. A move would stop the service that works, which is worth
 // it only if the destination can run both. A host forgets its refusals in order to try again, so their absence proves nothing.

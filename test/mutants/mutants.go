@@ -555,6 +555,30 @@ var mutants = []mutant{
 		suite: suite{"test/sim", "TestCrashes_EachHostIsTriedOnceADay"},
 	},
 	{
+		name:  "ordinary-restart-makes-way-for-a-bad-release",
+		file:  "meshd/workloads/decide/probation.go",
+		edits: []edit{{"serves && !record.Replaces", "false"}, {" || p.LastGood.startable() ||", " ||"}},
+		suite: suite{"test/sim/search", "TestCasesThatFoundBugs"},
+	},
+	{
+		name:  "ordinary-alarms-stand-alone",
+		file:  "meshd/report/health/causes.go",
+		edits: []edit{{"alarms[i].Consequence = true", ""}},
+		suite: suite{"test/sim/search", "TestADeployWhileAHostIsOffRaisesOneAlarm"},
+	},
+	{
+		name:  "ordinary-probe-stops-at-a-redirect",
+		file:  "addons/edged/proxy/route_probe.go",
+		edits: []edit{{"redirectsMax = 5", "redirectsMax = 0"}},
+		suite: suite{"addons/edged/proxy", "TestProbeFollowsRedirectsWithinItsRoute"},
+	},
+	{
+		name:  "ordinary-server-errors-raise-nothing",
+		file:  "meshd/network/ingress/traffic.go",
+		edits: []edit{{"errorsPercent = 90", "errorsPercent = 101"}},
+		suite: suite{"meshd/network/ingress", "TestAWarningSaysThatNearlyAllVisitsFail"},
+	},
+	{
 		name:  "placement-keeps-the-older-copy",
 		file:  "meshd/workloads/decide/replica.go",
 		edits: []edit{{"trueFirst(a.atHome, b.atHome),", ""}},

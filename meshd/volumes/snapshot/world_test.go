@@ -192,9 +192,11 @@ func (c *testCell) Workloads() iter.Seq2[string, *workload.Spec] {
 func (*testCell) IsReleaseGood(string) bool { return true }
 func (*testCell) Retry(string)              {}
 
-func (c *testCell) Destinations(string, uint16) []wire.CellID   { return nil }
-func (c *testCell) Accepts(string, uint16, wire.CellID) bool    { return true }
-func (c *testCell) IsPrepared(string, uint16, wire.CellID) bool { return true }
+func (c *testCell) Destinations(string, uint16) []wire.CellID     { return nil }
+func (c *testCell) Accepts(string, uint16, wire.CellID) bool      { return true }
+func (c *testCell) CanStop(string, uint16) bool                   { return true }
+func (c *testCell) HasCrashedOn(string, uint16, wire.CellID) bool { return false }
+func (c *testCell) IsPrepared(string, uint16, wire.CellID) bool   { return true }
 
 func (c *testCell) Candidates(string, uint16) (cells []wire.CellID) {
 	for m := range c.Members() {

@@ -87,7 +87,9 @@ func (c *cell) Workloads() iter.Seq2[string, *workload.Spec] {
 func (*cell) IsReleaseGood(string) bool { return true }
 func (c *cell) Retry(string)            { c.retries++ }
 
-func (c *cell) IsPrepared(string, uint16, wire.CellID) bool { return !c.lacksImage }
+func (c *cell) CanStop(string, uint16) bool                   { return true }
+func (c *cell) HasCrashedOn(string, uint16, wire.CellID) bool { return false }
+func (c *cell) IsPrepared(string, uint16, wire.CellID) bool   { return !c.lacksImage }
 
 func (c *cell) Destinations(string, uint16) []wire.CellID {
 	switch {

@@ -77,7 +77,8 @@ func (l *leader) moveGoesOn() bool {
 // makesProgress reports whether a handover is still getting nearer to its end. The workload may take any time to stop.
 func (l *leader) makesProgress() bool {
 	lag := int64(l.memberOn(l.destination).GetLag())
-	if l.local.Attached || lag < l.lag {
+	isStopping := l.local.Attached && (l.isFlight || l.volumes.CanStop(l.demand))
+	if isStopping || lag < l.lag {
 		l.progressed = l.host.Now()
 	}
 
@@ -113,7 +114,8 @@ func (l *leader) mayMoveTo(cell wire.CellID) bool {
 	isStalledByDisk := (l.isFlight || isSick(l.local)) && cell == l.destination
 	isSilent := m.GetVoter() && !m.Responding && (!isStalledByDisk || !l.isUp(m))
 
-	return cell != l.self && l.canReceive(cell) && !isSilent && !l.failing(cell) && cell != l.shunned()
+	isOpen := cell != l.self && l.canReceive(cell) && !l.isStopping(cell)
+	return isOpen && !isSilent && !l.failing(cell) && cell != l.shunned()
 }
 
 // shunned returns the cell that has recently failed to take over, or 0. The workload gets some time to run before the next attempt.
@@ -142,9 +144,7 @@ func (l *leader) destinations() []wire.CellID {
 	}
 
 	// Without runnerd the instances could not be stopped. Only a flight can abort the mount instead.
-	runner := l.host.Helper("runnerd")
-	runnerIsDown := runner.Expected && !runner.Working()
-	if runnerIsDown && l.local.Attached && !l.shouldFlee() {
+	if l.local.Attached && !l.volumes.CanStop(l.demand) && !l.shouldFlee() {
 		return nil
 	}
 

@@ -100,7 +100,9 @@ func (t triage) hasJustTakenOver() bool {
 
 // refuges returns the cells to which an owner with a sick disk could hand over, best first.
 func (l *leader) refuges() []wire.CellID {
-	return slices.DeleteFunc(slices.Clone(l.candidates()), func(cell wire.CellID) bool { return !l.hasBetterDisk(l.memberOn(cell)) })
+	return slices.DeleteFunc(slices.Clone(l.candidates()), func(cell wire.CellID) bool {
+		return !l.hasBetterDisk(l.memberOn(cell)) || l.volumes.HasCrashedOn(l.demand, cell) // slow is better than down
+	})
 }
 
 // lastFlight returns the value of blockpb.Report.Flight that follows an old report, which may be nil.

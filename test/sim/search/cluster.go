@@ -158,14 +158,15 @@ func (c *cluster) isInQuorum(h *host) bool {
 	return h.storesWrites() && c.layout.hasQuorum(c, h, (*host).storesWrites)
 }
 
-// hasUsableDisk reports whether a host's disk lets a service do its work. A slow disk has to do if every quorum includes one.
+// hasUsableDisk reports whether a host's disk lets a service do its work. A slow disk has to do if the service would
+// wait for one on every host.
 func (c *cluster) hasUsableDisk(h *host, s *service) bool {
 	if !s.hasVolumes() || !h.has("full-disk", "slow-disk") {
 		return true
 	}
 
 	isFaster := func(other *host) bool {
-		return other.hasFastDisk() && c.layout.hasQuorum(c, other, (*host).hasFastDisk)
+		return other.hasFastDisk() && other.canStart(s) && !other.isDrained && c.layout.hasQuorum(c, other, (*host).hasFastDisk)
 	}
 	return !h.has("full-disk") && !slices.ContainsFunc(c.hosts, isFaster)
 }

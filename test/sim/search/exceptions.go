@@ -3,27 +3,32 @@ package search
 import (
 	"cmp"
 	"slices"
+
+	"colloid.net/meshd/cell"
 )
 
-// exception is a situation in which Colloid does not keep a promise. It excuses one symptom of one service, only while the judge
+// exception is a situation in which Colloid does not keep a promise. It excuses some symptoms of one service, only while the judge
 // sees that situation on the hosts, and never a safety rule.
 type exception struct {
 	// limitation is the beginning of its line in docs/known-limitations.md.
 	limitation string
-	symptom    symptom
+	symptoms   symptom
 	applies    func(*judge, *service) bool
 }
 
 var exceptions = []exception{
 	{"A service that cannot run on its host stays there while", down, (*judge).isHeldBySharedVolume},
 	{"A new version of a service with volumes stays", down, (*judge).isUnprovenWhereItCrashes},
+	{"A new synchronous volume needs", down, (*judge).lacksHostsForNewVolume},
+	{"While a host's runnerd is down", down | outdated | undrained, (*judge).cannotBeStopped},
+	{"A host that starts while no other host answers", down | outdated | undrained, (*judge).bootsAlone},
 	{"A release stops if", outdated, (*judge).hasFailedOnBadHost},
 }
 
 // findException returns the limitation that explains a symptom of a service, or "".
 func (j *judge) findException(s *service, seen symptom) string {
 	for _, e := range exceptions {
-		if e.symptom == seen && e.applies(j, s) {
+		if e.symptoms&seen != 0 && e.applies(j, s) {
 			return e.limitation
 		}
 	}
@@ -61,6 +66,27 @@ func (j *judge) isHeldBySharedVolume(s *service) bool {
 func (j *judge) isUnprovenWhereItCrashes(s *service) bool {
 	r := j.records[s]
 	return r != nil && j.crashingOwner(s) != nil && s.images[r.lastGood] != s.spec.Image
+}
+
+func (j *judge) lacksHostsForNewVolume(s *service) bool {
+	hasPartner := func(h *host) bool { return h.storesWrites() && slices.ContainsFunc(j.peersOf(h), (*host).storesWrites) }
+	return s.hasVolumes() && j.records[s] == nil && !slices.ContainsFunc(j.hosts, hasPartner)
+}
+
+// cannotBeStopped reports whether a service still runs on a host without runnerd, or another user of its volumes does.
+func (j *judge) cannotBeStopped(s *service) bool {
+	return slices.ContainsFunc(j.services, func(user *service) bool {
+		isInTheWay := user == s || (s.hasVolumes() && user.spec.Group == s.spec.Group)
+		runsOn := func(h *host) bool { return h.has("kill-runnerd") && h.Serving(user.key) != 0 }
+		return isInTheWay && slices.ContainsFunc(j.hosts, runsOn)
+	})
+}
+
+// bootsAlone reports whether the host that has the casting vote has heard no other since its meshd started.
+func (j *judge) bootsAlone(*service) bool {
+	return slices.ContainsFunc(j.hosts, func(h *host) bool {
+		return j.isInQuorum(h) && h.Cell().Phase() == cell.Booting && !slices.ContainsFunc(j.peersOf(h), (*host).Up)
+	})
 }
 
 // hasFailedOnBadHost reports whether the fault of a host has ended a run of the applied revision, before that was good.

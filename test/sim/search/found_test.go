@@ -20,6 +20,8 @@ func TestCasesThatFoundBugs(t *testing.T) {
 		"a volume stays on a slow disk behind a cut link": "shop on three-hosts with seed 1: cut-link home, wait 1s, slow-disk home",
 		"a volume stays on a full disk behind a cut link": "shop on three-hosts with seed 1: cut-link home, wait 5s, full-disk home",
 		"a new volume waits for a dead host":              "shop on three-hosts with seed 1: power-cut next, wait 20s, add-service",
+		"a reservation is made and released in a loop":    "shop on two-hosts with seed 1: full-disk next, wait 3s, reboot home for 30s",
+		"a volume flees to a host where it crashes":       "blog on two-hosts with seed 0: cannot-launch home, wait 1.3s, slow-disk next",
 	} {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
@@ -44,5 +46,13 @@ func TestADeployWhileAHostIsOffRaisesOneAlarm(t *testing.T) {
 	}
 	if err := alarms.repair(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestAVolumeStaysMountedUnderContainersThatCannotBeStopped(t *testing.T) {
+	testenv.Full(t)
+	v := parse(t, "blog on three-hosts with seed 0: kill-runnerd home, wait 1s, drain home").Run(nil)
+	if v.Err != nil || v.Downtime > 0 {
+		t.Errorf("got %+v, want no downtime", v)
 	}
 }

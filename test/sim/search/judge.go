@@ -75,8 +75,9 @@ type problem struct {
 type symptom int
 
 const (
-	down symptom = iota
+	down symptom = 1 << iota
 	outdated
+	undrained
 )
 
 // Run plays a case and judges it. trace receives the timeline, and may be nil.
@@ -260,7 +261,7 @@ func (j *judge) findProblems() (problems []problem) {
 		case !slices.Contains(s.revisions[r.lastGood:], revision):
 			problems = append(problems, problem{s, "has gone back beyond its last good version", ""})
 		case server.isDrained:
-			problems = append(problems, problem{s, "stays on a drained host", ""})
+			problems = append(problems, problem{s, "stays on a drained host", j.findException(s, undrained)})
 		case j.couldUpdate(s) && revision != s.spec.InstanceDigest():
 			problems = append(problems, problem{s, "stays on an old version", j.findException(s, outdated)})
 		}
