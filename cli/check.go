@@ -17,7 +17,7 @@ func CheckArguments(arguments []string) error {
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 
-	command, rest, err := root.Find(arguments)
+	command, rest, err := root.Find(spellOutLeadingFlags(arguments))
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ func Main(ctx context.Context, arguments []string, environment client.Environmen
 
 	a := &client.App{Environment: environment, Out: out}
 	root := rootCommand(a)
-	root.SetArgs(arguments)
+	root.SetArgs(spellOutLeadingFlags(arguments))
 	root.SetIn(environment.Input)
 	root.SetOut(environment.Output)
 	refuseUnknownTopics(root) // must follow the output setup
@@ -56,8 +56,11 @@ To begin, set up three hosts over SSH, and then deploy from the directory of you
 
   colloid init root@host1
   colloid cells add root@host2 root@host3
-  colloid apply --wait
+  colloid up -d
   colloid status
+
+Beside a Compose file, type "colloid" in place of "docker compose". The flags -f, -p, --profile and --env-file go
+before the command, as they do there.
 
 A cell is a host's membership of the cluster. A workload is a service or a job: the service web of the project shop
 is the workload shop-web.
@@ -102,6 +105,26 @@ func addCommands(root *cobra.Command, a *client.App) {
 		host.DoctorCommand(a),
 	)
 
+	addGroup(root, composeGroup,
+		workloads.UpCommand(a, new(restore.Copier)),
+		workloads.DownCommand(a),
+		workloads.PsCommand(a),
+		instances.LogsCommand(a),
+		instances.ExecCommand(a),
+		workloads.RunJobCommand(a),
+		workloads.RestartCommand(a),
+		workloads.StopCommand(a),
+		workloads.StartCommand(a),
+		workloads.ScaleCommand(a),
+		instances.KillCommand(a),
+		workloads.PullCommand(a),
+		workloads.BuildCommand(a),
+		workloads.ConfigCommand(a),
+		instances.StatsCommand(a),
+		cluster.ProjectsCommand(a),
+		instances.CopyCommand(a, workloads.ReachFiles),
+	)
+
 	addGroup(root, "Deploy",
 		workloads.ApplyCommand(a, new(restore.Copier)),
 		workloads.DiffCommand(a),
@@ -109,18 +132,12 @@ func addCommands(root *cobra.Command, a *client.App) {
 		restore.ReleasesCommand(a),
 		restore.RollbackCommand(a),
 		restore.Command(a),
-		workloads.ScaleCommand(a),
-		workloads.StopCommand(a),
-		workloads.StartCommand(a),
-		workloads.RestartCommand(a),
 		workloads.DeleteCommand(a),
 		workloads.ResolveCommand(a),
 	)
 
 	addGroup(root, "Inspect",
 		cluster.StatusCommand(a),
-		workloads.PsCommand(a),
-		instances.LogsCommand(a),
 		workloads.EventsCommand(a),
 		instances.TopCommand(a),
 		workloads.ExplainCommand(a),
@@ -129,10 +146,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 	)
 
 	addGroup(root, "Work inside workloads",
-		instances.ExecCommand(a),
-		instances.CopyCommand(a),
 		instances.PortForwardCommand(a),
-		workloads.RunJobCommand(a),
 		workloads.WasmCommand(a),
 	)
 
@@ -212,7 +226,7 @@ func refuseEmptyFlags(flags *pflag.FlagSet) (err error) {
 		if list, ok := f.Value.(pflag.SliceValue); ok {
 			empty = slices.Contains(list.GetSlice(), "")
 		}
-		if empty && err == nil && f.Value.Type() != "FORMAT" {
+		if empty && err == nil && f.Value.Type() != "FORMAT" && f.Value.Type() != "func" {
 			err = exit.Errorf(exit.Usage, "--%s is empty: set a value or omit the flag", f.Name)
 		}
 	})

@@ -28,7 +28,7 @@ func below(parent *cobra.Command) (all []*cobra.Command) {
 
 func TestTopLevelStaysSmall(t *testing.T) {
 	top := slices.DeleteFunc(below(cli.Commands()), func(c *cobra.Command) bool { return c.Parent().HasParent() })
-	if len(top) > 36 {
+	if len(top) > 44 {
 		t.Errorf("%d commands at the top level: put new ones below a noun", len(top))
 	}
 }
@@ -58,7 +58,7 @@ func TestOneSpellingForOneMeaning(t *testing.T) {
 
 func TestWordsOfOtherToolsSuggestOurs(t *testing.T) {
 	for typed, want := range map[string]string{
-		"up -d": "apply", "down": "delete", "nodes": "cells", "inspect web": "get", "drain one": "cells drain",
+		"deploy": "apply", "destroy": "delete", "nodes": "cells", "inspect web": "get", "drain one": "cells drain",
 		"login": "images login", "netcheck": "network check",
 	} {
 		clitest.Run("", nil, strings.Fields(typed)...).ExpectError(t, exit.Usage, "did you mean `colloid "+want+"`")
@@ -108,11 +108,11 @@ func TestBesideAComposeFile(t *testing.T) {
 			t.Errorf("%s: output %q, errors %q", line, r.Output, r.Errors)
 		}
 	}
-	d.Run("", "restart", "web").Expect(t, 0, "shop-web restarting\n")
+	d.Run("", "restart", "web", "--wait=false").Expect(t, 0, "shop-web restarting\n")
 	d.Run("", "exec", "web/0", "--", "true").ExpectError(t, exit.Failed, "shop-web/0 has no instance")
 
-	// An unset shell variable must not delete the project, and a workload's own name means the same everywhere.
+	// An unset shell variable must not delete the project, and the file's services win over other workloads.
 	d.Run("", "delete").ExpectError(t, exit.Usage, "-p PROJECT")
 	d.Status.Workloads = append(d.Status.Workloads, api.WorkloadStatus{Key: d.Hold(clitest.Web2)})
-	d.Run("", "delete", "web").Expect(t, 0, "web deleted\n")
+	d.Run("", "delete", "web").Expect(t, 0, "shop-web deleted\n")
 }

@@ -43,7 +43,11 @@ var signingCommands = map[string][]string{
 	"rollback":     {"! rollback shop --yes --remove-orphans"},
 	"restore":      {"restore saved --yes --wait=false"},
 	"scale":        {"scale shop-web=3 held=2", "@ scale shop-web=3"},
-	"stop":         {"stop blog"},
+	"up":           {"-f blog/compose.yaml up -d --wait=false"},
+	"pull":         {"-f blog/compose.yaml pull; -f blog/compose.yaml apply"},
+	"down":         {"-p shop down"},
+	"kill":         {"kill -s HUP shop-web"},
+	"stop":         {"stop blog --wait=false"},
 	"start":        {"start idle"},
 	"restart":      {"restart shop"},
 	"delete":       {"delete idle", "delete -p shop"},
@@ -116,7 +120,7 @@ var otherCommands = strings.Split("backups ls,backups now,backups verify,cells a
 	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,"+
 	"cluster witness rm,cluster witness set,cluster witness test,"+
 	"volumes fill,volumes history,volumes ls,volumes promote,"+
-	"volumes scrub,volumes snapshot,wasm invoke", ",")
+	"build,config,ls,stats,volumes scrub,volumes snapshot,wasm invoke", ",")
 
 func TestEveryCommandIsClassifiedBySigning(t *testing.T) {
 	var commands []string

@@ -18,50 +18,39 @@ func noSubcommand(command *cobra.Command, arguments []string) error {
 	if len(arguments) == 0 {
 		return nil
 	}
+	if answer := otherComposeCommands[arguments[0]]; answer != "" && !command.HasParent() {
+		return exit.Errorf(exit.Usage, "Colloid has no command %s\n  %s", arguments[0], answer)
+	}
 	return fmt.Errorf("unknown command %q for %q%s", arguments[0], command.CommandPath(),
 		client.DidYouMean(suggestCommands(command, arguments[0])))
 }
 
 // synonyms maps the words of Docker, Compose, kubectl and others to the commands that do the same here.
 var synonyms = map[string]string{
-	"attach":     "exec",
-	"build":      "apply --build",
-	"compose":    "apply",
-	"config":     "convert",
 	"container":  "ps",
 	"containers": "ps",
 	"cordon":     "cells drain",
-	"create":     "apply",
 	"deploy":     "apply",
 	"describe":   "explain",
 	"destroy":    "delete",
-	"down":       "delete",
 	"hosts":      "cells",
 	"info":       "status",
 	"inspect":    "get",
 	"join":       "connect",
-	"kill":       "stop",
-	"list":       "ps",
-	"ls":         "ps",
 	"machines":   "cells",
 	"netcheck":   "network check",
 	"node":       "cells",
 	"nodes":      "cells",
-	"pause":      "stop",
 	"pods":       "ps",
 	"registry":   "images login",
 	"remove":     "delete",
-	"rm":         "delete",
 	"rmi":        "images rm",
 	"history":    "releases",
 	"undo":       "rollback",
 	"services":   "ps",
 	"shell":      "exec",
 	"stack":      "apply",
-	"stats":      "top",
 	"swarm":      "init",
-	"unpause":    "start",
-	"up":         "apply",
 	"update":     "apply",
 }
 
@@ -95,6 +84,10 @@ func suggestCommands(parent *cobra.Command, word string) []string {
 func flagError(command *cobra.Command, err error) error {
 	if unknown := noSubcommand(command, command.Flags().Args()); unknown != nil && command.HasSubCommands() {
 		return unknown
+	}
+
+	if refusal := refuseComposeFlag(command, err); refusal != nil {
+		return refusal
 	}
 
 	var names []string

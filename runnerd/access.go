@@ -86,7 +86,7 @@ func (h accessHost) PermitExec(id InstanceID) (*backend.Job, *policy.Policy, err
 	}
 
 	i := s.instances[id]
-	if i == nil || i.phase != phaseRunning { // checkPolicy may have stopped it
+	if i == nil || (i.phase != phaseRunning && h.WaitingJob(id) == nil) { // checkPolicy may have stopped it
 		return nil, nil, errors.New("the instance is not running")
 	}
 

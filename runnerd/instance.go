@@ -64,14 +64,15 @@ type instance struct {
 	// clean-up, and the instance writes nothing to it.
 	ownsDirectory bool
 
-	phase    phase
-	ready    readiness
-	epoch    int
-	process  procfs.Process
-	shim     procfs.Process
-	exitCode int
-	restarts uint32
-	reason   string
+	phase       phase
+	ready       readiness
+	epoch       int
+	process     procfs.Process
+	shim        procfs.Process
+	exitCode    int
+	restarts    uint32
+	startedUnix uint64 // see runnerpb.Instance
+	reason      string
 
 	ownAddress netip.Addr // container address; invalid on the host's network
 	// ownAddressIPv6 is invalid if the kernel has no IPv6.
@@ -266,9 +267,10 @@ func (i *instance) message() *runnerpb.Instance {
 		Id: i.id.Message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
 		Restarts: i.restarts, Reason: backend.Shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
 		AwaitsData: i.awaitsData, AwaitsWithdrawal: i.phase == phaseStopping && i.withdrawn != nil,
-		Fetching:          i.phase == phaseLaunching && i.hasWaited,
-		ImageStartSeconds: uint32(i.imageStartTime / time.Second),
-		OomKills:          i.oomKills + i.hits.OOMKills,
+		Fetching:           i.phase == phaseLaunching && i.hasWaited,
+		ImageStartSeconds:  uint32(i.imageStartTime / time.Second),
+		StartedUnixSeconds: i.startedUnix,
+		OomKills:           i.oomKills + i.hits.OOMKills,
 	}
 	if i.phase == phaseRunning && i.limitHit.text != "" { // the likely cause of a failing health check comes first
 		m.Reason = backend.Shorten(strings.TrimSuffix(i.limitHit.text+"; "+i.reason, "; "))

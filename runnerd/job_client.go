@@ -7,6 +7,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"colloid.net/runnerd/backend"
 )
 
 // clientTimeout is how long a job of "colloid run" waits for its client once its image is there.
@@ -24,6 +26,7 @@ type jobClient struct {
 
 	attached, abandoned bool
 	standard            chan []*os.File // the job's ends of the pipes, until the launch takes them
+	program             []string        // set before the pipes are sent
 
 	finishing sync.Once
 	finished  chan struct{}
@@ -39,20 +42,26 @@ func (s *Supervisor) clientOf(i *instance) *jobClient {
 	return i.client
 }
 
-// await returns the job's standard streams. It returns nil for an instance without a client.
-func (c *jobClient) await(ctx context.Context) ([]*os.File, error) {
+// await gives a job its client's standard streams and program. It does nothing for an instance without a client.
+func (c *jobClient) await(ctx context.Context, job *backend.Job) error {
 	if c == nil {
-		return nil, nil
+		return nil
 	}
 
 	select {
-	case files := <-c.standard:
-		return files, nil
+	case job.Config.Standard = <-c.standard:
 	case <-time.After(clientTimeout):
-		return nil, errClientGone
+		return errClientGone
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
+
+	if c.program != nil {
+		job.Spec = new(*job.Spec)
+		job.Spec.Command = c.program
+		job.Spec.Arguments = nil
+	}
+	return nil
 }
 
 // phaseChanged tells the client when the job has ended, and kills a job whose client left while it was starting.
@@ -142,7 +151,8 @@ func (c *jobClient) Close() { c.supervisor.post(c.kill) }
 func (c *jobClient) IsAttached() bool { return c.attached }
 
 // Attach implements access.WaitingJob.
-func (c *jobClient) Attach(standard []*os.File) {
+func (c *jobClient) Attach(standard []*os.File, program []string) {
+	c.program = program
 	c.attached = true
 	c.standard <- standard
 }

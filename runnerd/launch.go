@@ -34,6 +34,7 @@ func (s *Supervisor) beginLaunch(i *instance, reason string) {
 		})
 	}
 
+	i.startedUnix = 0
 	s.enter(i, phaseLaunching, reason)
 	now := procfs.BootTime()
 
@@ -109,7 +110,7 @@ func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int,
 		err = s.awaitHostPaths(ctx, job, epoch)
 	}
 	if err == nil {
-		job.Config.Standard, err = client.await(ctx)
+		err = client.await(ctx, job)
 		defer job.Config.CloseStandard()
 	}
 

@@ -32,6 +32,7 @@ func (s *Supervisor) running(i *instance) {
 	i.dirty = true
 	i.reason = ""
 	i.launchError = ""
+	i.startedUnix = uint64(i.process.StartTime().Unix())
 	s.clientOf(i).phaseChanged()
 	if !wasReady {
 		i.ready = readinessUnknown

@@ -24,7 +24,7 @@ const (
 type action struct {
 	Name   string `json:"name"`
 	Target string `json:"target"` // a key, a volume, a cell ID or an approval code
-	// Targets lists the keys for stop, start and delete. A project's name could select workloads that were not shown.
+	// Targets lists the keys for stop, start, restart and delete. A project's name could select workloads that were not shown.
 	Targets  []string `json:"targets"`
 	Replicas *uint16  `json:"replicas"` // scale
 	Take     int      `json:"take"`     // resolve: the value to keep, from 1
@@ -32,7 +32,12 @@ type action struct {
 	Source   string   `json:"source"`   // restore: the ID of the snapshot or backup, or the time for a project
 	// Secrets is "restore" or "keep". Without it, a project is not restored if its secrets have changed.
 	Secrets string `json:"secrets"`
+	// Override is "questions" or "refusals", for a resolve that has failed with such a finding.
+	Override string `json:"override"`
 }
+
+// overrideFlags has the flags for each value of action.Override.
+var overrideFlags = map[string][]string{"questions": {"--yes"}, "refusals": {"--yes", "--force"}}
 
 // secretsFlags has the flags for each value of action.Secrets.
 var secretsFlags = map[string][]string{"restore": {"--restore-secrets"}, "keep": {"--keep-secrets"}}
@@ -57,12 +62,12 @@ func (a action) invocation() (invocation, error) {
 
 	switch {
 	case a.Name == "scale" && a.Replicas != nil:
-		return quick("scale", "--", fmt.Sprintf("%s=%d", a.Target, *a.Replicas))
+		return quick("scale", "--wait=false", "--", fmt.Sprintf("%s=%d", a.Target, *a.Replicas))
 	case a.Name == "uncordon":
 		return quick("cells", "uncordon", "--", a.Target)
-	case a.Name == "restart":
-		return quick(a.Name, "--", a.Target)
-	case a.Name == "stop", a.Name == "start", a.Name == "delete":
+	case a.Name == "stop", a.Name == "start", a.Name == "restart":
+		return quick(append([]string{a.Name, "--wait=false", "--"}, a.Targets...)...)
+	case a.Name == "delete":
 		return quick(append([]string{a.Name, "--"}, a.Targets...)...)
 	case a.Name == "rollback" && a.Digest != "":
 		return slow("rollback", "--yes", "--", a.Target, a.Digest)
@@ -81,7 +86,8 @@ func (a action) invocation() (invocation, error) {
 	case a.Name == "approve":
 		return quick("cells", "approve", "--", a.Target)
 	case a.Name == "resolve" && a.Digest != "":
-		return quick("resolve", fmt.Sprint("--take=", a.Take), "--seen="+a.Digest, "--", a.Target)
+		choice := []string{"resolve", fmt.Sprint("--take=", a.Take), "--seen=" + a.Digest}
+		return quick(slices.Concat(choice, overrideFlags[a.Override], []string{"--", a.Target})...)
 	case a.Name == "run":
 		_, name, _ := workload.SplitKey(a.Target)
 		return slow("run", "--self-contained", "--file=-", "--interactive=false", "--", name)

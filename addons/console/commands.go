@@ -7,10 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
 	"time"
+
+	"colloid.net/internal/cmdline"
 )
 
 const (
@@ -90,6 +93,7 @@ func (w flushingWriter) Write(p []byte) (int, error) {
 func (s *server) command(ctx context.Context, arguments ...string) *exec.Cmd {
 	cluster := cmp.Or(s.ClusterFlag, "--socket="+s.Socket)
 	command := exec.CommandContext(ctx, s.CLI, append([]string{cluster}, arguments...)...)
+	command.Env = append(os.Environ(), cmdline.EnvironmentNoProject+"=1")
 	// Without a controlling terminal, a command fails instead of prompting.
 	command.SysProcAttr = detached()
 	return command

@@ -38,7 +38,7 @@ func TestAccess(t *testing.T) {
 		"blind resolve":       {authorization: token, body: `{"name":"resolve","target":"web","take":1}`, want: 400},
 	} {
 		request := httptest.NewRequest("POST", cmp.Or(c.url, local)+"/api/actions",
-			strings.NewReader(cmp.Or(c.body, `{"name":"restart","target":"web"}`)))
+			strings.NewReader(cmp.Or(c.body, `{"name":"restart","targets":["web"]}`)))
 		request.Header.Set("Origin", c.origin)
 		request.Header.Set("Authorization", c.authorization)
 		response := httptest.NewRecorder()
@@ -126,7 +126,7 @@ func FuzzActionArguments(f *testing.F) {
 
 	allowed := strings.Fields(`scale restart rollback --dry-run drain uncordon cells approve resolve stop start delete run volume
 		snapshot restore backup now exec --to --timeout --detach --take --seen --self-contained --file --interactive --tty --framed --yes --from
-		--with-data --at --wait --restore-secrets --keep-secrets`)
+		--with-data --at --wait --restore-secrets --keep-secrets --force`)
 	f.Fuzz(func(t *testing.T, body []byte) {
 		a, _ := parseAction(strings.NewReader(string(body)))
 		command, _ := a.invocation()

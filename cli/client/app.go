@@ -54,6 +54,8 @@ type App struct {
 	// Timeout is the value of --timeout if the user has set it, and otherwise 0.
 	Timeout time.Duration
 	Cell    CellFlags
+	// Project selects the Compose project whose services the arguments may name.
+	Project ProjectFlags
 	// Digests caches the hashes of binaries by path.
 	Digests map[string][sha256.Size]byte
 	// HandlesInterrupt is set by commands that must be allowed to finish after an interrupt; see execute.
@@ -64,6 +66,7 @@ type App struct {
 	Result Result
 
 	wantsResult   bool
+	project       localProject
 	remote        remote
 	localMode     trustMode
 	pushed        PushedImages

@@ -109,7 +109,7 @@ func SignGrant(a *App, key string, r *attach.Request) ([]byte, error) {
 	g := grant.Grant{Workload: key, Expiry: time.Now().Add(grantLifetime)}
 	g.Command = grant.Command{
 		Arguments: r.Arguments, Environment: r.Environment, User: r.User, Terminal: r.Terminal, Input: r.Input,
-		Path: r.Path, Into: r.Into,
+		Path: r.Path, Into: r.Into, Directory: r.Directory,
 	}.Digest()
 
 	_, _ = rand.Read(g.Nonce[:]) // never fails

@@ -1,17 +1,11 @@
 package client
 
 import (
-	"crypto/sha256"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"net/url"
-	"os"
 	"path"
 	"path/filepath"
 	"strings"
 
-	"colloid.net/internal/safepath"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
@@ -60,44 +54,18 @@ func WithTag(name string) string {
 }
 
 // file returns the same path for all spellings of a name.
-func (p PushedImages) file(name string) string {
+func (p PushedImages) file(name string) Record[PushedImage] {
 	for _, prefix := range []string{"index.docker.io/", "docker.io/", "library/"} {
 		name = strings.TrimPrefix(name, prefix)
 	}
-
-	return filepath.Join(string(p), fmt.Sprintf("%x.json", sha256.Sum256([]byte(WithTag(name)))))
+	return recordIn[PushedImage](p, WithTag(name))
 }
 
 // Find returns the record of a name, or nil.
-func (p PushedImages) Find(name string) (record *PushedImage) {
-	if p == "" {
-		return nil
-	}
-
-	text, err := os.ReadFile(p.file(name))
-	if err != nil || json.Unmarshal(text, &record) != nil {
-		return nil
-	}
-
-	return record
-}
+func (p PushedImages) Find(name string) *PushedImage { return p.file(name).Load() }
 
 // Save replaces the record of a name.
-func (p PushedImages) Save(name string, record *PushedImage) error {
-	if p == "" {
-		return errors.New("HOME is not set, or the host does not answer")
-	}
-	if err := os.MkdirAll(string(p), 0o700); err != nil {
-		return err
-	}
-
-	text, _ := json.Marshal(record) // it has only strings
-	return safepath.WriteFile(p.file(name), text, 0o600)
-}
+func (p PushedImages) Save(name string, record *PushedImage) error { return p.file(name).Save(record) }
 
 // Forget removes the record of a name, if there is one.
-func (p PushedImages) Forget(name string) {
-	if p != "" {
-		_ = os.Remove(p.file(name))
-	}
-}
+func (p PushedImages) Forget(name string) { p.file(name).Forget() }

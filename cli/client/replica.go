@@ -203,9 +203,12 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 	switch {
 	case err != nil:
 		return nil, nil, err
+	case len(found) == 0 && FindWorkload(status, key).Stopped:
+		return nil, nil, exit.Errorf(exit.Failed, "%s is stopped\n  Start it with `%s`.", NameOf(key), cmdline.Format("colloid start %s", NameOf(key)))
 	case len(found) == 0:
 		return nil, nil, exit.Errorf(exit.Failed, "%s has no instances yet\n  See `%s`.",
 			output.Printable(text), cmdline.Format("colloid explain %s", NameOf(key)))
+	case len(found) > 1 && isWhole && s.Qualify(r.Workload) != r.Workload: // Docker Compose takes the first
 	case len(found) > 1:
 		return nil, nil, exit.Errorf(exit.Usage, "%s matches %d replicas\n  Choose one from %s to %s.", output.Printable(text), len(found),
 			found[0].Name(), found[len(found)-1].Name())

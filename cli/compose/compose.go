@@ -63,19 +63,24 @@ type Project struct {
 	Used     map[string]bool // the variables that the project refers to
 	Warnings []string        // Convert adds more
 	Notes    []Note          // set by Convert: how each bind mount is treated
+	// LoadWarnings is the number of Warnings that Docker Compose prints too, such as that of an unset variable. They come first.
+	LoadWarnings int
 
-	model     *types.Project
-	files     *filetree.Project // Options.Sources
-	file      string
-	building  bool // Options.Build
-	problems  []string
-	anonymous []string  // names of the anonymous volumes that Convert has met
-	warnings  []warning // the parts of those Warnings that concern a key
+	written    *types.Project // the model before Colloid's own changes
+	disposable []string       // see IsDisposable
+	model      *types.Project
+	files      *filetree.Project // Options.Sources
+	file       string
+	building   bool // Options.Build
+	problems   []string
+	anonymous  []string  // names of the anonymous volumes that Convert has met
+	warnings   []warning // the parts of those Warnings that concern a key
 
-	absolute  map[string]bool // see recordAbsolute
-	rules     []pathRule
-	undecided []string          // the paths of hosts that no rule covers
-	groups    map[string]string // the argument of Convert
+	absolute    map[string]bool // see recordAbsolute
+	rules       []pathRule
+	entryPoints map[string]entryPoint // by name; nil unless Traefik's labels are to be converted
+	undecided   []string              // the paths of hosts that no rule covers
+	groups      map[string]string     // the argument of Convert
 }
 
 // loggerMutex guards the global logger, to which compose-go writes its warnings.
@@ -121,9 +126,13 @@ func Open(o Options) (*Project, error) {
 		return nil, explainLoadError(o.Files, err)
 	}
 
+	p.Name = NativeName(model.Name)
+	p.written = model.WithoutUnnecessaryResources() // a copy
+	p.LoadWarnings = len(p.Warnings)
+
 	normalizeVolumes(model)
+	p.disposable = p.disposableVolumes(model)
 	p.model = model.WithoutUnnecessaryResources()
-	p.Name = nativeName(p.model.Name)
 	return p, nil
 }
 
@@ -330,10 +339,10 @@ func (p *Project) warn(subject, key, text string) {
 }
 
 // WorkloadName returns the name of a service's workload.
-func (p *Project) WorkloadName(service string) string { return nativeName(p.Name + "-" + service) }
+func (p *Project) WorkloadName(service string) string { return NativeName(p.Name + "-" + service) }
 
-// nativeName converts a Compose name to one that workload.ValidName accepts. A long name ends in a hash.
-func nativeName(name string) string {
+// NativeName converts a Compose name to one that workload.ValidName accepts. A long name ends in a hash.
+func NativeName(name string) string {
 	name = strings.Map(func(r rune) rune {
 		if workload.ValidName(string(r)) {
 			return r

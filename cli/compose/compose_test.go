@@ -156,15 +156,9 @@ func TestWaysToTheHostAreAnnounced(t *testing.T) {
 }
 
 func TestSettingsForAProxyYieldAnIngressLine(t *testing.T) {
-	const rule, port = "traefik.http.routers.web.rule", "traefik.http.services.any.loadbalancer.server.port"
 	for keys, want := range map[string]string{
-		"labels: ['" + rule + "=Host(`a.example`)', " + port + "=3000]":                            `["a.example port=3000"]`,
-		"expose: [80], deploy: {labels: {" + rule + ": 'Host(`a.example`) || Host(`b.lan`)'}}":     `["a.example", "b.lan tls=local"]`,
-		"expose: [80], labels: {" + rule + ": 'Host(`a.example`,`b.example`)&&PathPrefix(`/x/`)'}": `["a.example/x", "b.example/x"]`,
-		"expose: [80], labels: {" + rule + ": 'Host(`a.example`) && !PathPrefix(`/admin`)'}":       "[\"a.example\"]}`; that leaves out",
-		`labels: {traefik.frontend.rule: "Host:a.example", traefik.port: 80}`:                      `["a.example port=80"]`,
-		`labels: {caddy: a.example, caddy.reverse_proxy: "{{upstreams 8080}}"}`:                    `["a.example port=8080"]`,
-		`environment: {VIRTUAL_HOST: "a.example,b.example", VIRTUAL_PORT: 81}`:                     `["a.example port=81", "b.example port=81"]`,
+		`labels: {caddy: a.example, caddy.reverse_proxy: "{{upstreams 8080}}"}`: `["a.example port=8080"]`,
+		`environment: {VIRTUAL_HOST: "a.example,b.example", VIRTUAL_PORT: 81}`:  `["a.example port=81", "b.example port=81"]`,
 	} {
 		_, warnings, problems := convert(t, oneService(keys), nil)
 		_, advice, _ := strings.Cut(warnings, "add `")
@@ -179,17 +173,6 @@ func TestSettingsForAProxyYieldAnIngressLine(t *testing.T) {
 			t.Errorf("%s does not work:\n%s%s%s", advice, text, warnings, problems)
 		}
 	}
-}
-
-func FuzzTraefikRule(f *testing.F) {
-	f.Add("Host(`a.example`) && (PathPrefix(`/api`) || !Path(`/ws`))")
-	f.Fuzz(func(t *testing.T, rule string) {
-		for _, r := range parseTraefikRule(rule) {
-			if r.host == "" || !strings.Contains(rule, r.host) || !strings.Contains(rule, r.path) {
-				t.Errorf("%q has no route %+v", rule, r)
-			}
-		}
-	})
 }
 
 func TestAnonymousVolumeIsAnnounced(t *testing.T) {

@@ -14,11 +14,11 @@ import (
 )
 
 // printProjects runs a script of the differential suite with verbs that only print its Compose file.
-const printProjects = `SIDE=none; . "$(dirname "$1")/lib.bash"
-for verb in sleep run down control scale execute inside await; do eval "$verb() { :; }"; done
-launch() { cat compose.yaml; printf '\0'; }
-attempt() { launch; }
-can() { case $2 in check | up) launch; esac; }
+const printProjects = `COMPOSE=true; . "$(dirname "$1")/lib.bash"
+for verb in sleep run down control execute inside await; do eval "$verb() { :; }"; done
+up() { cat compose.yaml; printf '\0'; }
+attempt() { up; }
+can() { case $2 in check | up) up; esac; }
 see() { can "$@"; }
 . "$1"`
 

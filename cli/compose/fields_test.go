@@ -113,7 +113,7 @@ func convertChanged(original *Project, change func(model reflect.Value)) convers
 	model, _ := original.model.WithProfiles(nil) // a deep copy
 	change(reflect.ValueOf(model).Elem())
 
-	p := &Project{Name: nativeName(model.Name), Used: map[string]bool{}, model: model, absolute: original.absolute}
+	p := &Project{Name: NativeName(model.Name), Used: map[string]bool{}, model: model, absolute: original.absolute}
 	p.files = &filetree.Project{Root: "/", Consent: func(string) error { return nil }}
 	_, text, _ := p.Convert(nil)
 	builds, _ := p.Builds("")

@@ -185,7 +185,7 @@ func (s *service) tmpfs(key, path, options string) {
 
 func (s *service) volume(m types.ServiceVolumeConfig, owner string) {
 	config := s.project.model.Volumes[m.Source]
-	name := nativeName(cmp.Or(config.Name, s.project.WorkloadName(owner)+m.Target))
+	name := s.project.volumeName(config, owner, m.Target)
 	isShared := m.Source != "" || owner != s.Name
 	if isShared && s.GetScale() > 1 {
 		s.fail("volumes", "replicas cannot share the volume %s; run one replica, or set replicas under %s to give each "+
@@ -220,7 +220,7 @@ func (s *service) checkAnonymous(name, target string) {
 	p := s.project
 	var names []string
 	for _, volume := range p.model.Volumes {
-		names = append(names, nativeName(volume.Name))
+		names = append(names, NativeName(volume.Name))
 	}
 	for _, source := range p.dataSources() {
 		names = append(names, p.volumeOf(source))
@@ -399,7 +399,7 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 	}
 
 	for _, other := range sorted(p.model.Volumes) {
-		if nativeName(p.model.Volumes[other].Name) == name {
+		if NativeName(p.model.Volumes[other].Name) == name {
 			return fmt.Errorf("both %s and the volume %s become %s; rename one", source, other, name)
 		}
 	}

@@ -62,6 +62,8 @@ func (p *Project) readRules() {
 	for _, key := range sorted(settings) {
 		hosts, isMapping := settings[key].(map[string]any)
 		switch m := meaning(key); {
+		case key == "traefik":
+			p.readEntryPoints(settings[key])
 		case m == meansReplicate || m == meansShare:
 			p.addRules(pathRule{meaning: m}, settings[key])
 		case m == meansHost && isMapping:
@@ -71,7 +73,7 @@ func (p *Project) readRules() {
 		case m == meansHost:
 			p.fail("project "+p.Name, extension+"."+key, "expected the paths of each host, as in `host: {host1: [/srv/media]}`")
 		default:
-			p.fail("project "+p.Name, extension+"."+key, "a project takes only replicate, host and share; move other keys to a service")
+			p.fail("project "+p.Name, extension+"."+key, "a project takes only replicate, host, share and traefik; move other keys to a service")
 		}
 	}
 }
@@ -209,7 +211,7 @@ func (s *service) hostMount(source string, m types.ServiceVolumeConfig, rule pat
 // addLease gives the writer of a share a volume, whose lease stops the old instance before a failover starts the new one.
 // The service keeps that volume when it gains others, because its group is named after it.
 func (s *service) addLease() {
-	name := s.project.WorkloadName(s.Name + "-lease")
+	name := s.project.leaseOf(s.Name)
 	needsOne := s.writesShare && len(s.volumes) == 0
 	keepsIt := s.project.groups[name] != "" && len(s.volumes) > 0 && !slices.Contains(s.volumes, name)
 	if !needsOne && !keepsIt {

@@ -1,12 +1,13 @@
 package compose
 
 import (
-	"cmp"
 	"maps"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
 
 	"colloid.net/internal/workload/syntax"
 )
@@ -19,17 +20,14 @@ type route struct {
 	hasOptions bool   // the proxy would do more than forward, such as ask for a password
 }
 
-// suggestRoutes prints the ingress lines that replace a service's settings for Traefik, caddy-docker-proxy and nginx-proxy.
+// suggestRoutes prints the ingress lines that replace a service's settings for caddy-docker-proxy and nginx-proxy.
 // It does not add them, because a route without the proxy's other settings might expose pages that those protect.
 func (s *service) suggestRoutes() {
 	if s.native()["ingress"] != nil {
 		return
 	}
 
-	labels := map[string]string{}
-	maps.Copy(labels, s.Labels)
-	maps.Copy(labels, s.Deploy.Labels)
-	routes := slices.Concat(traefikRoutes(labels), caddyRoutes(labels), s.nginxProxyRoutes())
+	routes := slices.Concat(caddyRoutes(labelsOf(s.ServiceConfig)), s.nginxProxyRoutes())
 	if len(routes) == 0 {
 		return
 	}
@@ -59,11 +57,23 @@ func (s *service) routeOptions(r route) (options string) {
 		options = " port=PORT" // the proxy would take it from the image
 	}
 
-	last := r.host[strings.LastIndex(r.host, ".")+1:]
-	if last == r.host || listed("localhost local lan home internal test arpa", last) {
+	if isPrivateName(r.host) {
 		options += " tls=local"
 	}
 	return options
+}
+
+// isPrivateName reports whether no public CA would issue a certificate for a name.
+func isPrivateName(host string) bool {
+	last := host[strings.LastIndex(host, ".")+1:]
+	return last == host || listed("localhost local lan home internal test arpa", last)
+}
+
+func labelsOf(s types.ServiceConfig) map[string]string {
+	labels := map[string]string{}
+	maps.Copy(labels, s.Labels)
+	maps.Copy(labels, orZero(s.Deploy).Labels)
+	return labels
 }
 
 var (
@@ -78,94 +88,6 @@ func (s *service) nameGuardWorkloads(line string) string {
 		return parts[1] + s.workloadNames(parts[2])
 	}
 	return guardOption.ReplaceAllStringFunc(line, func(option string) string { return guardService.ReplaceAllStringFunc(option, rename) })
-}
-
-var (
-	traefikRule    = regexp.MustCompile(`(?i)^traefik\.http\.routers\.([^.]+)\.rule$`)
-	traefikPort    = regexp.MustCompile(`(?i)^traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port$`)
-	traefikMatcher = regexp.MustCompile(`(\w+)\(([^)]*)\)`)
-)
-
-// traefikRoutes reads the labels of Traefik.
-func traefikRoutes(labels map[string]string) (routes []route) {
-	if labels["traefik.enable"] == "false" {
-		return nil
-	}
-
-	var anyPort string
-	for _, name := range sorted(labels) {
-		if traefikPort.MatchString(name) {
-			anyPort = cmp.Or(anyPort, labels[name])
-		}
-	}
-
-	for _, name := range sorted(labels) {
-		match := traefikRule.FindStringSubmatch(name)
-		if match == nil {
-			continue
-		}
-
-		router := "traefik.http.routers." + match[1]
-		service := cmp.Or(labels[router+".service"], match[1])
-		port := cmp.Or(labels["traefik.http.services."+service+".loadbalancer.server.port"], anyPort)
-		for _, r := range parseTraefikRule(labels[name]) {
-			r.port = port
-			r.hasOptions = r.hasOptions || labels[router+".middlewares"] != ""
-			routes = append(routes, r)
-		}
-	}
-
-	// Version 1 has one rule, such as "Host:example.com,www.example.com".
-	rule, rest, _ := strings.Cut(labels["traefik.frontend.rule"], ";")
-	_, path, _ := strings.Cut(rest, "PathPrefix:")
-	if hosts, found := strings.CutPrefix(rule, "Host:"); found {
-		for _, host := range splitList(hosts) {
-			routes = append(routes, route{key: "labels", host: host, path: path, port: labels["traefik.port"], hasOptions: true})
-		}
-	}
-
-	return routes
-}
-
-// parseTraefikRule returns the routes of a rule such as "Host(`a.example`) && (PathPrefix(`/api`) || PathPrefix(`/ws`))".
-// It does not evaluate the operators: a path belongs to the hosts that were named last.
-func parseTraefikRule(rule string) (routes []route) {
-	var hosts, paths []string
-	hasOtherMatchers := strings.Contains(rule, "!")
-	flush := func() {
-		if len(paths) == 0 {
-			paths = []string{""}
-		}
-		for _, host := range hosts {
-			for _, path := range paths {
-				routes = append(routes, route{key: "labels", host: host, path: path})
-			}
-		}
-		hosts, paths = nil, nil
-	}
-
-	for _, at := range traefikMatcher.FindAllStringSubmatchIndex(rule, -1) {
-		matcher, arguments := rule[at[2]:at[3]], splitList(rule[at[4]:at[5]])
-		isNegated := strings.HasSuffix(strings.TrimRight(rule[:at[0]], " ("), "!")
-		switch {
-		case isNegated:
-		case matcher == "Host":
-			if len(hosts) > 0 && len(paths) > 0 {
-				flush()
-			}
-			hosts = append(hosts, arguments...)
-		case matcher == "PathPrefix" || matcher == "Path":
-			paths = append(paths, arguments...)
-		default:
-			hasOtherMatchers = true
-		}
-	}
-	flush()
-
-	for i := range routes {
-		routes[i].hasOptions = hasOtherMatchers
-	}
-	return routes
 }
 
 var (

@@ -17,7 +17,7 @@ import (
 const healthDefault = types.Duration(30 * time.Second)
 
 func (s *service) translate() {
-	s.project.checkKeys("service "+s.Name, "", s.ServiceConfig, serviceSupport)
+	s.project.checkKeys("service "+s.Name, "", withoutTraefik(s.ServiceConfig), serviceSupport)
 	s.Deploy = cmp.Or(s.Deploy, &types.DeployConfig{})
 	s.put("name", "project", s.project.Name)
 	s.put("name", "docker_compatible", "true")
@@ -31,13 +31,14 @@ func (s *service) translate() {
 	s.update()
 	s.resources()
 	s.container()
+	s.traefik()
 	s.suggestRoutes()
 }
 
 func (s *service) program() {
 	image := s.project.imageOf(s.ServiceConfig)
 	if s.Build != nil && !s.project.building {
-		s.warn("build", "only `colloid apply --build` builds the image %s", image)
+		s.warn("build", "the image %s is built by `colloid up`, `colloid build` or --build, but not by a plain `colloid apply`", image)
 	}
 
 	s.put("image", "image", image)
@@ -87,7 +88,7 @@ func (s *service) networks() {
 	model := s.project.model
 	var networks []string
 	for _, name := range s.NetworksByPriority() {
-		networks = append(networks, nativeName(model.Networks[name].Name))
+		networks = append(networks, NativeName(model.Networks[name].Name))
 	}
 
 	s.putIf(len(networks) > 0, "networks", "network", networks...)
@@ -97,7 +98,7 @@ func (s *service) networks() {
 
 	for _, name := range sorted(s.Networks) {
 		for _, alias := range orZero(s.Networks[name]).Aliases {
-			s.put("networks.aliases", "alias", strings.ToLower(alias), "network="+nativeName(model.Networks[name].Name))
+			s.put("networks.aliases", "alias", strings.ToLower(alias), "network="+NativeName(model.Networks[name].Name))
 		}
 	}
 

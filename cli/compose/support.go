@@ -125,7 +125,7 @@ func (p *Project) checkProject() {
 	}
 
 	for _, name := range sorted(p.model.Networks) {
-		unique("network", name, nativeName(p.model.Networks[name].Name))
+		unique("network", name, NativeName(p.model.Networks[name].Name))
 		p.checkKeys("network "+name, "", p.model.Networks[name], networkSupport)
 		if enable := p.model.Networks[name].EnableIPv6; enable != nil && !*enable {
 			p.warn("network "+name, "enable_ipv6", "has no effect: containers have IPv6, but the names of services lead to IPv4")
@@ -133,7 +133,7 @@ func (p *Project) checkProject() {
 	}
 
 	for _, name := range sorted(p.model.Volumes) {
-		unique("volume", name, nativeName(p.model.Volumes[name].Name))
+		unique("volume", name, NativeName(p.model.Volumes[name].Name))
 		p.checkKeys("volume "+name, "", p.model.Volumes[name], volumeSupport)
 		if p.model.Volumes[name].External {
 			p.warn("volume "+name, "external", "Docker's volumes are not visible; it starts empty unless the cluster has it")

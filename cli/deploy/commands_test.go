@@ -16,7 +16,7 @@ func TestEveryCommandKeepsTheStateOfAWorkload(t *testing.T) {
 	const key = "spread.shop-db"
 	state := workload.State{Generation: 3, Incarnation: 4, RestoreID: 5, Stop: workload.Stop{LastCells: []uint64{6}}}
 
-	for _, command := range []string{apply, apply + " --force", fromFile, rollback + " --yes", "scale shop-db=2"} {
+	for _, command := range []string{apply, apply + " --force", fromFile, rollback + " --yes", "scale shop-db=2 --wait=false"} {
 		l := newLaptop(t)
 		l.Runnerd.Volumes = []string{"/data"}
 		l.must(apply, service("db", ""))

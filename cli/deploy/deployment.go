@@ -111,7 +111,7 @@ func (d *Deployment) checkHosts(ctx context.Context, s *client.Session, steps []
 	}
 
 	// Otherwise the workloads are written, and start as soon as the policy allows them.
-	wouldWait := d.Wait.Enabled || slices.ContainsFunc(filler.Pending, func(fill *volumes.Fill) bool { return fill.IsNew && fill.IsAwaited })
+	wouldWait := d.Wait.Enabled || d.Wait.LikeCompose || slices.ContainsFunc(filler.Pending, func(fill *volumes.Fill) bool { return fill.IsNew && fill.IsAwaited })
 	if isBlocked && wouldWait {
 		return exit.Errorf(exit.Failed, "nothing was written, because no host would run the workloads\n"+
 			"  Change host policy, and repeat the command.")

@@ -17,11 +17,17 @@ import (
 // copyTimeout is how long a command waits for the second copy of a pushed image while no copy advances.
 const copyTimeout = time.Minute
 
-// noteApplied adds the workloads to this machine's records of the pushed images that they now have.
+// noteApplied adds the workloads to this machine's records of the pushed images that they now have, and consumes the
+// records of pull and build.
 func noteApplied(a *client.App, steps []*plan.Step) {
 	for _, st := range steps {
 		if st.Spec.Runtime != workload.RuntimeOCI {
 			continue
+		}
+
+		next := a.NextImage(st.Name(), st.Spec.Image)
+		if found := next.Load(); found != nil && found.Replaces != images.Digest(st.Spec) {
+			next.Forget()
 		}
 
 		record := a.PushedImages().Find(st.Spec.Image)

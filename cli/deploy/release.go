@@ -261,6 +261,12 @@ func (d *Deployment) waysBack(s *client.Session) (lines []string) {
 			continue
 		}
 
+		isUnproven := func(w api.WorkloadStatus) bool { return ProjectOf(w.Key, w.Project) == project && !w.WasGood }
+		isRedefined := func(st *plan.Step) bool { return !workload.SameRevision(st.Spec, d.Histories[project].Stored[st.Key]) }
+		if !slices.ContainsFunc(status.Workloads, isUnproven) && !slices.ContainsFunc(d.Steps, isRedefined) {
+			continue // the release has only started what has worked before
+		}
+
 		target, err := h.LastGood()
 		if err != nil && ended != nil {
 			target = ended

@@ -17,7 +17,7 @@ const exitMargin = 30 * time.Second
 
 // StopDependants stops the workloads that must exit before others of the keys, and returns the keys of the rest. It goes on
 // after a conflict, and then returns those keys with [ErrConflict].
-func StopDependants(ctx context.Context, s *client.Session, keys []string) (rest []string, conflict error) {
+func StopDependants(ctx context.Context, s *client.Session, action plan.Action, keys []string) (rest []string, conflict error) {
 	registers, err := s.Read(keys...)
 	if err != nil {
 		return nil, err
@@ -26,7 +26,7 @@ func StopDependants(ctx context.Context, s *client.Session, keys []string) (rest
 	specs := registers.Specs()
 	groups := plan.StopOrder(specs, keys)
 	for ; len(groups) > 1; groups = groups[1:] {
-		_, err := Commit(ctx, s, plan.Goal{Edits: plan.Edits(plan.Stop, groups[0])}, Flags{})
+		_, err := Commit(ctx, s, plan.Goal{Edits: plan.Edits(action, groups[0])}, Flags{})
 		if errors.Is(err, ErrConflict) {
 			conflict = err
 		} else if err != nil {

@@ -22,7 +22,9 @@ import (
 // WaitFlags are the flags of the commands that can wait for a rollout.
 type WaitFlags struct {
 	Enabled bool
-	Timeout time.Duration
+	// LikeCompose applies unless Enabled is set. It waits until the containers of Compose services run or, after a stop, have exited.
+	LikeCompose bool
+	Timeout     time.Duration
 }
 
 // WaitHelp is the paragraph that Register adds to a command's help.
@@ -37,7 +39,8 @@ func (f *WaitFlags) Register(command *cobra.Command) {
 	command.Flags().Var(timetext.Flag(&f.Timeout, client.Patience), "timeout", client.TimeoutUsage)
 
 	command.PreRunE = func(command *cobra.Command, _ []string) error {
-		if command.Flags().Changed("timeout") && !f.Enabled {
+		f.LikeCompose = f.LikeCompose && !command.Flags().Changed("wait") // --wait=false returns at once
+		if command.Flags().Changed("timeout") && !f.Enabled && !f.LikeCompose {
 			return exit.Errorf(exit.Usage, "--timeout requires --wait")
 		}
 		return nil
@@ -137,10 +140,17 @@ type obstacle struct {
 }
 
 func (w *waiter) run(ctx context.Context) error {
+	if !w.Enabled && w.LikeCompose {
+		return w.awaitContainers(ctx)
+	}
 	if !w.Enabled {
 		return nil
 	}
+	return w.repeat(ctx, w.pollConfirmed)
+}
 
+// repeat polls until nothing is pending.
+func (w *waiter) repeat(ctx context.Context, poll func(context.Context) (pending []string, err error)) error {
 	w.start = time.Now()
 	w.progress = map[string]*progress{}
 	for _, key := range w.keys {
@@ -152,7 +162,7 @@ func (w *waiter) run(ctx context.Context) error {
 
 	answered := time.Now()
 	return client.Await(ctx, func() *client.Session { return w.session }, func() (bool, error) {
-		pending, err := w.pollConfirmed(ctx)
+		pending, err := poll(ctx)
 		failure, _ := errors.AsType[*exit.Error](err)
 		switch {
 		case failure != nil && failure.Code == exit.Unreachable && time.Since(answered) < reconnectTimeout:
@@ -355,7 +365,7 @@ func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line stri
 
 	lines := []string{line}
 	keepsData := now.State == api.WorkloadStalled && now.VolumeGroup != "" && runsDesired(now)
-	if keepsData && !isLate(now) {
+	if keepsData && !isLate(now) && !now.WasGood {
 		lines = append(lines, "  No earlier version takes over, because this version may have changed the data.")
 	}
 

@@ -1,6 +1,7 @@
 package instances
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -8,9 +9,12 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
@@ -18,21 +22,35 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/attach/tree"
-	"github.com/spf13/cobra"
 )
 
+// FileAccess calls copyIn with the name of a container that has a file of the named replica. If that is not the replica's own
+// container, owner is the key of the replica's workload.
+type FileAccess func(ctx context.Context, a *client.App, name, file string, copyIn func(replica, owner string) error) error
+
+// remoteFile is the side of a copy that is in the cluster.
+type remoteFile struct {
+	name, path string
+	reach      FileAccess
+}
+
 // CopyCommand returns `colloid cp`.
-func CopyCommand(a *client.App) *cobra.Command {
+func CopyCommand(a *client.App, reach FileAccess) *cobra.Command {
+	var index indexFlag
 	var archive bool
 	command := &cobra.Command{
 		Use:   "cp SOURCE TARGET",
-		Short: "Copy files to or from a replica",
-		Long: `Either SOURCE or TARGET is WORKLOAD/INDEX:PATH; the other is a local path. PATH is absolute in a container and
+		Short: "Copy files to or from a service",
+		Long: `Either SOURCE or TARGET is SERVICE:PATH or WORKLOAD/INDEX:PATH, and the other is a local path.
+PATH is absolute in a container and
 relative to the scratch directory for a host process. Directories are copied recursively. If TARGET is a
-directory, SOURCE is copied into it. Existing files are replaced; a device or pipe is written to.
+directory, SOURCE is copied into it. SOURCE/. copies only the contents of SOURCE.
+Existing files are replaced; a device or pipe is written to.
 
-In the replica, files are read and written as the workload's user. The copies belong to the user who writes them.
-With --archive they keep their numeric owner and group, which usually needs root on the receiving side.
+The volumes of a service can be reached even if it is stopped or keeps crashing. Its other files need a running container.
+
+In a container, root reads and writes the files. New files belong to root, and a replaced file keeps its owner.
+With --archive the copies keep their numeric owner and group, which usually needs root on the receiving side.
 
 If something cannot be copied, the command copies the rest and exits with status 1. Inside a directory, it cannot
 copy sockets, pipes, devices, hard links, or links that point outside the directory. The status is also 1 if
@@ -56,16 +74,20 @@ SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "
 			case fromInstance == intoInstance:
 				return exit.Errorf(exit.Usage, "one argument must be WORKLOAD/INDEX:PATH and the other a local path (use ./NAME if "+
 					"it contains a colon)")
+			case slices.Contains(arguments, "-"):
+				return exit.Errorf(exit.Usage, "cp does not stream tar archives\n  Use `colloid volumes export` or `colloid volumes import`.")
 			case fromInstance:
-				return copyFrom(command.Context(), a, name, inside, arguments[1], owners)
+				return copyFrom(command.Context(), a, remoteFile{index.of(name), inside, reach}, arguments[1], owners)
 			}
 
-			return copyInto(command.Context(), a, arguments[0], other, path, owners)
+			return copyInto(command.Context(), a, arguments[0], remoteFile{index.of(other), path, reach}, owners)
 		},
 	}
 
 	command.Flags().BoolVarP(&archive, "archive", "a", false, "keep the owner and group of each file")
-	return command
+	command.Flags().BoolP("follow-link", "L", false, "follow a symbolic link in SOURCE, which is the default")
+	index.register(command.Flags())
+	return a.InProject(command)
 }
 
 // instancePath splits WORKLOAD/INDEX:PATH. Text that starts with "/" or "." is always a local path.
@@ -76,6 +98,16 @@ func instancePath(text string) (replica, path string, ok bool) {
 	}
 	replica, path, ok = strings.Cut(text, ":")
 	return replica, path, ok && replica != "" && path != ""
+}
+
+// meansContents reports whether a source stands for the entries of a directory, and not for the directory itself.
+func meansContents(source string) bool { return path.Base(filepath.ToSlash(source)) == "." }
+
+func (r remoteFile) copy(ctx context.Context, a *client.App, request *attach.Request, prepare func(*execution)) error {
+	return r.reach(ctx, a, r.name, r.path, func(replica, owner string) error {
+		request.Key = owner
+		return copyRun(ctx, a, replica, request, prepare)
+	})
 }
 
 // copyRun opens a copy stream and waits for the copy to finish.
@@ -89,17 +121,18 @@ func copyRun(ctx context.Context, a *client.App, name string, request *attach.Re
 
 		s.Close()
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: target.Name(), request: request}
+		x.name = cmp.Or(client.NameOf(request.Key), x.name)
 		said := &remarks{}
 		x.errors = said
 		prepare(x)
 		err = x.run(ctx)
 		var f *exit.Error
 		if errors.As(err, &f) && len(f.Lines) == 0 { // the remote process printed the cause
-			return exit.Errorf(exit.Failed, "%s: %s", target.Name(), said)
+			return exit.Errorf(exit.Failed, "%s: %s", x.name, said)
 		}
 
 		if err == nil && len(said.text) > 0 { // the list of what was skipped
-			return exit.Errorf(exit.Failed, "%s: the copy is incomplete: %s", target.Name(), said)
+			return exit.Errorf(exit.Failed, "%s: the copy is incomplete: %s", x.name, said)
 		}
 
 		return err
@@ -155,6 +188,10 @@ func (t *copyTarget) receive(from io.Reader, source string, owners tree.Owners) 
 	if t.file != nil {
 		return tree.ReceiveInto(from, t.file)
 	}
+	if meansContents(source) && t.name == "." {
+		return tree.ReceiveContents(from, t.root, owners)
+	}
+
 	top := path.Base(path.Clean(source))
 	if top == "." || top == "/" {
 		top = "root"
@@ -232,7 +269,7 @@ func ownDescriptor(local string) (number int, own bool) {
 	return 0, false
 }
 
-func copyFrom(ctx context.Context, a *client.App, name, path, local string, owners tree.Owners) error {
+func copyFrom(ctx context.Context, a *client.App, from remoteFile, local string, owners tree.Owners) error {
 	to, err := openTarget(local)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %s", output.Printable(local), output.Printable(output.WithoutPath(err)))
@@ -245,7 +282,7 @@ func copyFrom(ctx context.Context, a *client.App, name, path, local string, owne
 
 	go func() {
 		var err error
-		result, err = to.receive(read, path, owners)
+		result, err = to.receive(read, from.path, owners)
 		if err != nil {
 			read.CloseWithError(err)
 		} else { // archive padding
@@ -254,7 +291,7 @@ func copyFrom(ctx context.Context, a *client.App, name, path, local string, owne
 		received <- err
 	}()
 
-	err = copyRun(ctx, a, name, &attach.Request{Path: path}, func(x *execution) { x.output = write })
+	err = from.copy(ctx, a, &attach.Request{Path: from.path}, func(x *execution) { x.output = write })
 	write.CloseWithError(cmpOr(err, io.EOF))
 	receiveErr := <-received
 	switch {
@@ -278,7 +315,7 @@ func cmpOr(err, otherwise error) error {
 	return otherwise
 }
 
-func copyInto(ctx context.Context, a *client.App, local, name, path string, owners tree.Owners) error {
+func copyInto(ctx context.Context, a *client.App, local string, to remoteFile, owners tree.Owners) error {
 	base := filepath.Base(local)
 	if absolute, err := filepath.Abs(local); err == nil {
 		base = filepath.Base(absolute)
@@ -305,9 +342,18 @@ func copyInto(ctx context.Context, a *client.App, local, name, path string, owne
 		return exit.Errorf(exit.Usage, "%s: %s", output.Printable(local), output.Printable(output.WithoutPath(err)))
 	}
 
+	request := &attach.Request{Path: to.path, Into: true}
+	if meansContents(local) { // the directory takes the target's name, and is merged with it
+		request.Path, base = path.Split(path.Clean(to.path))
+		request.Path = cmp.Or(request.Path, ".")
+	}
+	if !filepath.IsLocal(base) || base == "." {
+		return exit.Errorf(exit.Usage, "cannot merge a directory with %s\n  Copy its entries one by one.", to.path)
+	}
+
 	var left tree.LeftOut
 	failed := make(chan error, 1)
-	err = copyRun(ctx, a, name, &attach.Request{Path: path, Into: true}, func(x *execution) {
+	err = to.copy(ctx, a, request, func(x *execution) {
 		x.input = func(frames *attach.Writer) error {
 			n, err := tree.Send(&frameInput{frames}, root, source, base, owners)
 			left = n

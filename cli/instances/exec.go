@@ -29,14 +29,15 @@ import (
 func ExecCommand(a *client.App) *cobra.Command {
 	var streams StreamFlags
 	var framed bool
-	var user string
+	var index indexFlag
+	var user, directory string
 	var variables []string
 
 	command := &cobra.Command{
-		Use:               "exec WORKLOAD/INDEX -- COMMAND [ARGUMENT...]",
+		Use:               "exec [flags] SERVICE COMMAND [ARGUMENT...]",
 		ValidArgsFunction: a.CompleteFirst(client.ReplicaNames),
-		Short:             "Run a command in a replica",
-		Long: `Runs a command in a replica on any host, with the replica's user, cgroup and namespaces. Select the replica with
+		Short:             "Run a command in a running container",
+		Long: `Runs a command in a service's first container, on whichever host that runs. Select another container with
 WORKLOAD/INDEX, as numbered by "colloid ps", or with WORKLOAD@CELL. Host policy must allow exec and list your
 key; see "colloid trust operator".
 
@@ -64,43 +65,45 @@ container), or 255 if the connection was lost.`,
 				}
 			}
 
-			request := &attach.Request{Arguments: words, Input: streams.Input, User: user, Environment: variables}
+			request := &attach.Request{Arguments: words, Input: streams.Input, User: user, Environment: variables, Directory: directory}
 			request.Terminal = framed || streams.WantsTerminal(a)
 			if framed {
 				if err := useFramedInput(a, request); err != nil {
 					return err
 				}
 			}
-			return runExec(command.Context(), a, arguments[0], request)
+			return runExec(command.Context(), a, index.of(arguments[0]), request)
 		},
 	}
 
 	command.Flags().SetInterspersed(false)
 	command.Flags().StringVarP(&user, "user", "u", "", "run as USER[:GROUP] of the container")
 	command.Flags().StringArrayVarP(&variables, "env", "e", nil, "set NAME=VALUE, or pass on your own NAME; may be repeated")
+	command.Flags().StringVarP(&directory, "workdir", "w", "", "working directory in the container")
+	index.register(command.Flags())
 	streams.Register(command.Flags())
 	command.Flags().BoolVar(&framed, "framed", false, "read input and terminal sizes as frames, for the web console")
 	_ = command.Flags().MarkHidden("framed") // the flag exists
-	return command
+	return a.InProject(command)
 }
 
 // exitLost is the exit status of exec when the command's own status is unknown.
 const exitLost = 255
 
-// openInside opens an exec or copy stream to a replica.
+// openInside opens an exec or copy stream to a replica. The grant is for request.Key if that is set.
 func openInside(a *client.App, s *client.Session, kind uint8, name string, request *attach.Request) (*client.Multiplexer, *client.Remote, *client.Replica, error) {
 	target, _, err := client.FindReplica(a, s, name)
 	if err != nil {
 		return nil, nil, nil, err
 	}
 
-	permission, err := client.SignGrant(a, target.Key, request)
+	permission, err := client.SignGrant(a, cmp.Or(request.Key, target.Key), request)
 	if err != nil {
 		return nil, nil, nil, err
 	}
 
 	whole := target.Request()
-	whole.User, whole.Environment = request.User, request.Environment
+	whole.User, whole.Environment, whole.Directory = request.User, request.Environment, request.Directory
 	whole.Arguments, whole.Terminal, whole.Input = request.Arguments, request.Terminal, request.Input
 	whole.Rows, whole.Columns, whole.Path, whole.Into = request.Rows, request.Columns, request.Path, request.Into
 

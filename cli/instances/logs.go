@@ -5,9 +5,12 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
@@ -35,24 +38,26 @@ const (
 // LogsCommand returns `colloid logs`.
 func LogsCommand(a *client.App) *cobra.Command {
 	var f Follower
-	var since, until string
+	var index indexFlag
+	var since, until, tail string
 	command := &cobra.Command{
-		Use:               "logs WORKLOAD[/INDEX | @CELL] | PROJECT",
+		Use:               "logs [SERVICE|PROJECT... | WORKLOAD/INDEX | WORKLOAD@CELL]",
 		ValidArgsFunction: a.CompleteFirst(client.WorkloadAndReplicaNames),
-		Short:             "Print the logs of a workload or a project",
+		Short:             "Print the logs of services",
 		Long: `Prints the standard output and standard error of all replicas, prefixing each line with the replica's name.
+Without arguments, the command selects the Compose project in the working directory.
 WORKLOAD/INDEX selects one replica, as numbered by "colloid ps"; WORKLOAD@CELL selects those on one host.
 Each instance keeps up to 260 MiB of output. With --since or --until, and no INDEX, the output also includes the
 instances that were replaced or removed. Each host keeps logs for a week, unless it runs low on disk space.
+Logs are not replicated, so they are lost with their host.
 
 --follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
 the log of any replica or host is unavailable, and names it.`,
 		Example:     "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
-		Args:        cobra.ExactArgs(1),
+		Args:        cobra.ArbitraryArgs,
 		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
-			var err error
-			f.Reference, err = client.ParseReference(arguments[0])
+			err := f.parse(arguments, index, tail)
 			if err != nil {
 				return err
 			}
@@ -77,9 +82,6 @@ the log of any replica or host is unavailable, and names it.`,
 			if f.previous && (f.Follow || f.Reference.Index >= 0) {
 				return exit.Errorf(exit.Usage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")
 			}
-			if f.Tail < -1 {
-				return exit.Errorf(exit.Usage, "--tail is %d, expected a number of lines or -1 for all", f.Tail)
-			}
 
 			return ShowLogs(command.Context(), a, &f)
 		},
@@ -89,12 +91,53 @@ the log of any replica or host is unavailable, and names it.`,
 	flags.BoolVar(&f.previous, "previous", false, "show the last removed instance on each host, such as a failed update")
 	flags.BoolVarP(&f.Follow, "follow", "f", false, "stream new output")
 	flags.StringVar(&since, "since", "", "show lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
-	flags.IntVar(&f.Tail, "tail", -1, "number of recent lines to show per replica (-1 for all)")
-	flags.BoolVarP(&f.timestamps, "timestamps", "t", false, "show timestamps (accurate to 0.1s)")
+	flags.StringVarP(&tail, "tail", "n", "all", "`NUMBER` of recent lines to show per replica")
+	f.RegisterStyle(flags, "t")
+	index.register(flags)
 	flags.StringVar(&until, "until", "", "show lines until a duration ago or a time")
 	command.MarkFlagsMutuallyExclusive("until", "follow")
 	command.MarkFlagsMutuallyExclusive("until", "tail")
-	return command
+	return a.InProject(command)
+}
+
+// RegisterStyle adds the flags that say how lines are printed. shorthand is that of --timestamps, or "".
+func (f *Follower) RegisterStyle(flags *pflag.FlagSet, shorthand string) {
+	flags.BoolVarP(&f.timestamps, "timestamps", shorthand, false, "show timestamps (accurate to 0.1s)")
+	flags.BoolVar(&f.noColour, "no-color", false, "do not colour the names of the containers")
+	flags.BoolVar(&f.noPrefix, "no-log-prefix", false, "do not print the names of the containers")
+}
+
+func (f *Follower) parse(names []string, index indexFlag, tail string) (err error) {
+	f.Tail = -1
+	if tail != "all" {
+		f.Tail, err = strconv.Atoi(tail)
+	}
+	if err != nil || f.Tail < -1 {
+		return exit.Errorf(exit.Usage, "--tail is %.40s, expected a number of lines or all", tail)
+	}
+
+	if len(names) == 1 {
+		f.Reference, err = client.ParseReference(index.of(names[0]))
+		return err
+	}
+	if index > 0 || strings.ContainsAny(strings.Join(names, ""), "/@") {
+		return exit.Errorf(exit.Usage, "name either one replica, or only services and projects")
+	}
+
+	f.Names = names
+	f.Reference.Index = -1
+	return nil
+}
+
+// Attach follows the logs of Names from a time on, until all their containers have exited for good.
+func (f *Follower) Attach(ctx context.Context, a *client.App, since time.Time) error {
+	const clockSkew = 2 * time.Second
+	f.since = since.Add(-clockSkew).UnixMilli()
+	f.Reference.Index = -1
+	f.Tail = -1
+	f.Follow = true
+	f.untilExit = true
+	return ShowLogs(ctx, a, f)
 }
 
 // ParseSince converts a timestamp, or a duration before now, to Unix milliseconds.
@@ -110,27 +153,31 @@ func parseTime(flag, text string, now time.Time) (int64, error) {
 
 // Follower holds the state of the logs command. Only the printing goroutine accesses its fields.
 type Follower struct {
-	Reference  client.Reference
-	Follow     bool
-	since      int64 // Unix milliseconds
-	Tail       int
-	timestamps bool
-	previous   bool
-	history    bool   // also read the logs of removed instances
-	until      int64  // Unix milliseconds, or 0
-	version    string // if set, only instances with this digest
+	Reference          client.Reference
+	Names              []string // used if Reference names no workload; without any, the selected project is shown
+	Follow             bool
+	untilExit          bool
+	noColour, noPrefix bool
+	since              int64 // Unix milliseconds
+	Tail               int
+	timestamps         bool
+	previous           bool
+	history            bool   // also read the logs of removed instances
+	until              int64  // Unix milliseconds, or 0
+	version            string // if set, only instances with this digest
 
-	app     *client.App
-	keys    []string // of the workloads
-	name    string   // of the workload or project, for messages
-	streams *client.Multiplexer
-	sources map[client.Instance]*source
-	queued  []*source // see openRetained
-	events  chan logEvent
-	printer logPrinter
-	chain   *chain // set if a replica was selected by index
-	failed  bool   // some replica's log was unavailable
-	said    string
+	app        *client.App
+	keys       []string // of the workloads
+	name       string   // of the workload or project, for messages
+	streams    *client.Multiplexer
+	sources    map[client.Instance]*source
+	queued     []*source // see openRetained
+	events     chan logEvent
+	printer    logPrinter
+	chain      *chain // set if a replica was selected by index
+	haveExited bool   // at the last refresh, no container was going to write any more
+	failed     bool   // some replica's log was unavailable
+	said       string
 }
 
 // source is the log of one replica.
@@ -166,6 +213,8 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 
 	f.app, f.sources, f.events = a, map[client.Instance]*source{}, make(chan logEvent, 64)
 	f.printer = newLogPrinter(a, f.timestamps)
+	f.printer.colour = f.printer.colour && !f.noColour
+	f.printer.noPrefix = f.noPrefix
 	s, err := a.Dial()
 	if err != nil {
 		return err
@@ -188,8 +237,8 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	if err != nil {
 		return err
 	}
-	if len(replicas) == 0 && !f.Follow && !f.history {
-		return exit.Errorf(exit.Failed, "%s has no instances yet\n  See `%s`.", f.name, cmdline.Format("colloid explain %s", f.name))
+	if len(replicas) == 0 && !f.Follow && len(f.keysWithHistory(status)) == 0 {
+		return exit.Errorf(exit.Failed, "%s has no instances yet\n  See `%s`.", f.name, cmdline.Format("colloid explain %s", client.NameOf(f.keys[0])))
 	}
 
 	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1 && !f.history
@@ -233,8 +282,16 @@ func (f *Follower) selectWorkloads(s *client.Session) (err error) {
 		return err
 	}
 
-	f.name = f.Reference.Workload
-	f.keys, err = s.Keys(f.name)
+	if f.Reference.Workload != "" {
+		f.Names = []string{f.Reference.Workload}
+	}
+
+	f.keys, err = s.Select(f.Names)
+	f.name = strings.Join(f.Names, ", ")
+	if f.name == "" {
+		project, _ := s.App.LocalProject() // Select reports the error
+		f.name = project.Name
+	}
 	if len(f.keys) == 1 {
 		f.name = client.NameOf(f.keys[0])
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 
 	"colloid.net/cli/client"
 	"colloid.net/ipc/api"
@@ -32,11 +33,15 @@ func ShowLastLines(ctx context.Context, a *client.App, key, version string, line
 // refusedMknod matches a program's complaint about mknod(2). The kernel tells only the program, so its log is the only sign.
 var refusedMknod = regexp.MustCompile(`(?i)mknod.*not permitted`)
 
-// warnOfUnaskedCells names the cells that are down, since any of them may have the log of a removed instance.
+// warnOfUnaskedCells names the cells that are down or gone, since any of them may have the log of a removed instance.
 func (f *Follower) warnOfUnaskedCells(status *api.Status) {
 	asksAllCells := (f.history || f.previous) && f.Reference.Cell == ""
 	if !asksAllCells {
 		return
+	}
+
+	if slices.ContainsFunc(status.Cells, func(c api.CellInfo) bool { return c.State == api.MemberGone }) {
+		f.app.Talk("warning: a host has been removed or replaced, and any logs that it had from this period are missing")
 	}
 
 	for _, cell := range status.Cells {
@@ -47,13 +52,18 @@ func (f *Follower) warnOfUnaskedCells(status *api.Status) {
 	}
 }
 
+// keysWithHistory returns the workloads whose removed instances are included. A stopped service has no others.
+func (f *Follower) keysWithHistory(status *api.Status) []string {
+	return slices.DeleteFunc(slices.Clone(f.keys), func(key string) bool {
+		w := client.FindWorkload(status, key)
+		isStopped := w != nil && w.Stopped && len(w.Instances) == 0
+		return !f.history && (!isStopped || f.previous)
+	})
+}
+
 // addRetained queues a request to each cell for the logs of each workload's removed instances.
 func (f *Follower) addRetained(status *api.Status) {
-	if !f.history {
-		return
-	}
-
-	for _, key := range f.keys {
+	for _, key := range f.keysWithHistory(status) {
 		cells, _ := f.Reference.FindPrevious(status, key) // find has reported an unknown cell
 		for _, r := range cells {
 			f.queued = append(f.queued, &source{replica: r, host: client.HostOf(status, r.Info.Cell), retained: true})

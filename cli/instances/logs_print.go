@@ -17,6 +17,7 @@ type logPrinter struct {
 	app        *client.App
 	timestamps bool
 	single     bool // only one replica was selected, so lines have no prefix
+	noPrefix   bool
 	terminal   bool
 	colour     bool
 	gathering  bool
@@ -43,6 +44,9 @@ func newLogPrinter(a *client.App, timestamps bool) logPrinter {
 
 // line handles a line or a fragment. Fragments are joined, except that those of a single replica are printed at once.
 func (p *logPrinter) line(s *source, line attach.Line) {
+	// A power cut leaves zeros in place of the last output, and grep would take the whole log for a binary file.
+	line.Text = bytes.ReplaceAll(line.Text, []byte{0}, nil)
+
 	if p.single && !p.gathering {
 		p.print(printedLine{s, line.UnixMilliseconds, line.Text}, !line.Partial)
 		return
@@ -122,7 +126,7 @@ func (p *logPrinter) print(line printedLine, whole bool) {
 }
 
 func (p *logPrinter) front(out *bytes.Buffer, line printedLine) {
-	if !p.single {
+	if !p.single && !p.noPrefix {
 		s := line.source
 		name := fmt.Sprintf("%s %s | ", strings.TrimSuffix(s.replica.Name(), "@"+s.host), s.host)
 		if p.colour {

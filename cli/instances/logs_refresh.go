@@ -41,7 +41,14 @@ func (f *Follower) refresh() bool {
 	}
 
 	f.look(status, f.wanted(status))
-	return false
+
+	// The last lines get one more interval to arrive.
+	hadExited := f.haveExited
+	f.haveExited = !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
+		isOver := w.State == api.WorkloadEnded || w.State == api.WorkloadFailed || (w.Replicas == 0 && len(w.Instances) == 0)
+		return !isOver && slices.Contains(f.keys, w.Key)
+	})
+	return f.untilExit && hadExited && f.haveExited && f.allPresent()
 }
 
 // wanted returns the replicas to follow.

@@ -157,3 +157,17 @@ func TestPathsOfInstances(t *testing.T) {
 		}
 	}
 }
+
+func TestGapsInTheLogs(t *testing.T) {
+	var output bytes.Buffer
+	a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
+	f := &Follower{app: a, printer: newLogPrinter(a, false), history: true}
+
+	f.warnOfUnaskedCells(&api.Status{Cells: []api.CellInfo{{State: api.MemberGone}}})
+	f.line(new(source), attach.Line{Text: []byte("\x00\x00after the power cut")})
+	for _, want := range []string{"removed or replaced", "| after the power cut"} {
+		if !strings.Contains(output.String(), want) {
+			t.Errorf("%q lacks %q", &output, want)
+		}
+	}
+}

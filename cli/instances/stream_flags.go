@@ -1,6 +1,8 @@
 package instances
 
 import (
+	"fmt"
+
 	"github.com/spf13/pflag"
 
 	"colloid.net/cli/client"
@@ -35,4 +37,19 @@ func (f *StreamFlags) WantsTerminal(a *client.App) bool {
 		return !f.noTerminal
 	}
 	return f.terminal && HasTerminalInput(a) && output.IsTerminal(a.Output)
+}
+
+// indexFlag is Compose's --index, which counts the containers of a service from 1.
+type indexFlag uint16
+
+func (f *indexFlag) register(set *pflag.FlagSet) {
+	set.Uint16Var((*uint16)(f), "index", 0, "select the `N`th container of the service; 1 is SERVICE/0")
+}
+
+// of returns the name of the selected replica of a service.
+func (f indexFlag) of(service string) string {
+	if f == 0 {
+		return service
+	}
+	return fmt.Sprintf("%s/%d", service, f-1)
 }

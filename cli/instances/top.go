@@ -42,22 +42,7 @@ or -o json, the command samples for one second and prints the result.`,
 		Args:        cobra.MaximumNArgs(1),
 		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
-			live := output.IsTerminal(a.Output) && !once && format != client.FormatJSON
-			ctx, stop := a.Out.While(command.Context())
-			defer stop()
-
-			a.Watches.Store(live)
-			return a.With(func(s *client.Session) error {
-				t := &top{app: a, usage: map[uint64]*cellUsage{}, sampled: make(chan struct{}, 1)}
-				if len(arguments) > 0 {
-					var err error
-					t.only, err = s.Keys(arguments[0])
-					if err != nil {
-						return err
-					}
-				}
-				return t.run(ctx, s, live, format)
-			})
+			return (&top{app: a}).show(command.Context(), arguments, once, format)
 		},
 	}
 
@@ -66,12 +51,55 @@ or -o json, the command samples for one second and prints the result.`,
 	return command
 }
 
+// StatsCommand returns `colloid stats`.
+func StatsCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	var once bool
+	command := &cobra.Command{
+		Use:               "stats [SERVICE...]",
+		ValidArgsFunction: a.CompleteKeys,
+		Short:             "Show live resource usage of the project's containers",
+		Long:              `Shows the same as "colloid top", for the Compose project in the working directory.`,
+		Example:           "  colloid stats --no-stream",
+		Args:              cobra.ArbitraryArgs,
+		Annotations:       client.Properties{Immediate: true}.Annotations(),
+		RunE: func(command *cobra.Command, services []string) error {
+			return (&top{app: a, inProject: true}).show(command.Context(), services, once, format)
+		},
+	}
+
+	format.Register(command, topSnapshot{})
+	command.Flags().BoolVar(&once, "no-stream", false, "print one sample and exit")
+	return a.InProject(command)
+}
+
+func (t *top) show(ctx context.Context, names []string, once bool, format client.OutputFormat) error {
+	ctx, stop := t.app.Out.While(ctx)
+	defer stop()
+
+	live := output.IsTerminal(t.app.Output) && !once && format != client.FormatJSON
+	t.app.Watches.Store(live)
+	t.usage = map[uint64]*cellUsage{}
+	t.sampled = make(chan struct{}, 1)
+
+	return t.app.With(func(s *client.Session) (err error) {
+		if len(names) > 0 || t.inProject {
+			t.only, err = s.Select(names)
+			if err != nil {
+				return err
+			}
+		}
+		return t.run(ctx, s, live, format)
+	})
+}
+
 // top holds the state of the top command.
 type top struct {
-	app     *client.App
-	streams *client.Multiplexer
-	only    []string      // keys of the workloads to show; nil shows all
-	sampled chan struct{} // signals a change of usage
+	app       *client.App
+	inProject bool // without names, show the selected project and not the cluster
+	streams   *client.Multiplexer
+	only      []string      // keys of the workloads to show; nil shows all
+	sampled   chan struct{} // signals a change of usage
 
 	mutex sync.Mutex
 	usage map[uint64]*cellUsage

@@ -75,6 +75,10 @@ func (st *Step) inherit(stored Stored) {
 	}
 
 	spec.Inherit(old)
+	if st.Recreates {
+		spec.Recreation++
+	}
+
 	st.Spec = WithOutdatedWrites(spec, func(name string) uint64 {
 		at := slices.IndexFunc(old.DependsOn, func(d workload.Dependency) bool { return d.Name == name })
 		if at < 0 {
@@ -203,6 +207,11 @@ func (p *planner) compare(st *Step) {
 // retry returns the result of a workload whose definition stays. It is written again if its rollout or its run has failed.
 func (p *planner) retry(st *Step) Result {
 	w := p.view.statusOf(st.Key)
+	if st.Starts && !st.Spec.Job && st.Spec.Replicas > 0 && runsAgainOnStart(st.Spec, w) {
+		st.Spec.Generation++
+		return Retried
+	}
+
 	runsOnce := st.Spec.Job && st.Spec.Schedule == "" // a scheduled job has a next run
 	runHasFailed := runsOnce && w != nil && w.State == api.WorkloadFailed
 	if p.goal.RestoresData || (!runHasFailed && !p.view.Rollouts[st.Key].HasFailed) {

@@ -85,7 +85,7 @@ func (p *planner) editStored(e Edit, stored Stored) {
 	case isRolledBack && good == nil:
 		p.refuse(CodeUnsigned, e.Key, "%s: its last good version is not known here, or has no valid signature\n"+
 			"  Apply a version that works.", st.Name())
-	case w != nil && w.State == api.WorkloadStalled && st.Spec.Replicas >= applied.Replicas:
+	case w != nil && w.State == api.WorkloadStalled && !w.WasGood && st.Spec.Replicas >= applied.Replicas:
 		p.refuse(CodeStalled, e.Key, "%s: its update has stalled, and new instances would run the version that failed\n"+
 			"  First apply a version that works, or %s.", st.Name(), p.view.wayBack(w))
 	}
@@ -111,6 +111,10 @@ func (e Edit) apply(spec *workload.Spec, w *api.WorkloadStatus) (Result, error) 
 		return Scaled, scale(spec, e.Replicas)
 	case Stop:
 		return stop(spec), nil
+	case Down:
+		spec.Recreation++
+		stop(spec)
+		return Stopping, nil
 	case Start:
 		return start(spec, w)
 	case Resume:
@@ -119,6 +123,9 @@ func (e Edit) apply(spec *workload.Spec, w *api.WorkloadStatus) (Result, error) 
 
 	if spec.Schedule != "" {
 		return Unchanged, errors.New("it runs on a schedule\n  Run it now with `colloid run -f FILE NAME`.")
+	}
+	if spec.DockerCompatible && spec.StoppedReplicas > 0 { // Docker Compose restarts stopped containers too
+		resume(spec)
 	}
 	spec.Generation++
 	return Restarting, nil

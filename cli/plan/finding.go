@@ -130,9 +130,14 @@ func MountsAt(path string) Part {
 			add(t.Path, "tmpfs")
 		}
 		for _, name := range sealed {
-			_, target, _ := strings.Cut(withoutDetails(name), " ")
-			add(target, "files")
+			add(SealedPath(name), "files")
 		}
 		return found
 	}
+}
+
+// SealedPath returns the path of a file in [api.EntryValue.Sealed].
+func SealedPath(name string) string {
+	_, path, _ := strings.Cut(withoutDetails(name), " ")
+	return path
 }

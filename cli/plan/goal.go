@@ -69,6 +69,9 @@ type Desired struct {
 	Launch      []byte   // the settings that workload.Split has moved out of Spec
 	Base        [32]byte // the digest of a stored environment that Environment extends, or zero
 
+	Starts    bool // a service that has exited runs again
+	Recreates bool // the workload gets new containers, even if its definition stays
+
 	IsInspected bool // the image's configuration has been read, so Spec.ImageVolumes is complete
 	IsPushed    bool // no registry has the image
 
@@ -99,6 +102,7 @@ const (
 	Start                 // undo Stop, or run again what has exited
 	Resume                // undo Stop, without repeating a job that has completed
 	Restart               // replace the instances
+	Down                  // like Stop, and the next start makes new containers
 	Take                  // keep one of the concurrent values; see Goal.Resolves
 )
 

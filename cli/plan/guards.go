@@ -187,7 +187,7 @@ func needsFirstStart(w *api.WorkloadStatus, st *Step) bool {
 // noteUnfinishedUpdate names a stop that `colloid start` cannot undo.
 func noteUnfinishedUpdate(p *planner, st *Step) []string {
 	w := p.view.statusOf(st.Key)
-	if st.Spec.Replicas > 0 || !ServesPreviousRevision(w) {
+	if st.Spec.Replicas > 0 || !ServesPreviousRevision(w) || w.WasGood {
 		return nil
 	}
 	return fault("warning: the update of %s is unfinished, so only its new version can start again\n  To go back, %s.",

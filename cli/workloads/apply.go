@@ -10,7 +10,6 @@ import (
 	"colloid.net/cli/compose"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/images"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/ipc/api"
@@ -28,14 +27,14 @@ type Copier interface {
 // ApplyCommand returns `colloid apply`.
 func ApplyCommand(a *client.App, copier Copier) *cobra.Command {
 	var files fileFlags
-	var build bool
-	var builderName string
-	var flags applyFlags
+	var build buildFlags
+	flags := applyFlags{copier: copier}
 
 	command := &cobra.Command{
 		Use:   "apply [-f FILE] [SERVICE...]",
 		Short: "Deploy a Compose project or a workload file",
-		Long: `Creates or updates the services of a project, like "docker compose up -d". Without -f, the command reads the Compose
+		Long: `Creates or updates the services of a project, like "colloid up -d", but without waiting for their containers.
+It also accepts workload files. Without -f, the command reads the Compose
 file in the working directory and its override file, or the files in $COMPOSE_FILE. With SERVICE, it applies only
 those services and their dependencies.
 
@@ -48,8 +47,8 @@ Before it changes a project, apply takes snapshots of the project's volumes. It 
 which "colloid rollback" can undo. Applying the same file again changes nothing, except that a failed rollout or job
 is retried. Workloads that are not in the file keep running; remove them with --remove-orphans or "colloid delete".
 
-A workload keeps its exact image until you change its image line, or pass --build or --pull. Use --pull when a tag
-points to a new image, either in the registry or because you have pushed it again.
+A workload keeps its exact image until you change its image line, run "colloid pull", or pass --build or --pull.
+Use --pull when a tag points to a new image, either in the registry or because you have pushed it again.
 
 A writable mount such as ./data, or a volume with from=, is filled from that local directory once, before the
 workload first starts. If the copy is interrupted, run apply again. A volume for an absolute path needs
@@ -73,67 +72,82 @@ that you have reviewed, pass the digest from --dry-run -o json to --seen.`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(command *cobra.Command, services []string) error {
 			files.compose.Services = services
-			if build {
+			if build.always {
 				files.build = func(project *compose.Project, all []draft) error {
-					return buildImages(command.Context(), a, builderName, project, all)
+					return build.buildImages(command.Context(), a, project, all, all)
 				}
-			} else if builderName != "" {
+			} else if build.builder != "" {
 				return exit.Errorf(exit.Usage, "--builder requires --build")
 			}
 
-			if flags.Format == client.FormatJSON && !flags.DryRun {
-				a.WantResult()
-			}
-
-			if err := copier.Parse(); err != nil {
+			if err := flags.parse(a, command, &files); err != nil {
 				return err
 			}
 
-			files.imports.Allowed = files.allowed
-			files.imports.StartEmpty = files.imports.StartEmpty || command.Flags().Changed("data-from")
-			return flags.apply(command.Context(), a, files, copier)
+			all, project, err := loadFiles(a, files)
+			if err != nil {
+				return err
+			}
+			return flags.apply(command.Context(), a, files, project, all)
 		},
 	}
 
 	files.register(command)
 	files.registerPull(command)
 	files.registerSelfContained(command)
-	flags.Format.Register(command, client.Result{}, api.Plan{})
+	build.register(command)
+	flags.register(command, &files)
 	command.Flags().StringVar(&flags.Seen, "seen", "", "write nothing unless the changes are those of the dry run with this `DIGEST`")
-	command.Flags().BoolVar(&flags.DryRun, "dry-run", false, "print the changes without applying them")
-	command.Flags().BoolVar(&flags.force, "force", false, "apply despite a conflict, a changed volume mount, a suspicious VIP or too little space for a copy")
-	command.Flags().BoolVar(&flags.removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
-	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
-		`start no workload on a new volume until "colloid volumes import" has provided its data`)
-	command.Flags().StringVar(&files.imports.Host, "import-from", "", "fill the new volumes for absolute paths from those paths on this `HOST`")
-	command.Flags().BoolVar(&files.imports.StartEmpty, "start-empty", false, "let the new volumes for absolute paths start without data, unless they are imported")
-	command.Flags().BoolVarP(&flags.Yes, "yes", "y", false, "do not ask before turning off a volume's failover, or before a copy joins a network of its source")
-	registerVerbose(command, &flags.Verbose)
-	copier.Register(command)
-	flags.Wait.RegisterForRelease(command)
-	command.Flags().BoolVar(&build, "build", false, "build the images of a Compose file on this machine, and push them")
-	images.RegisterBuilder(command, &builderName)
 	command.MarkFlagsMutuallyExclusive("self-contained", "build")
 	command.MarkFlagsMutuallyExclusive("seen", "force")
 	command.MarkFlagsMutuallyExclusive("seen", "remove-orphans")
-	command.MarkFlagsMutuallyExclusive("dry-run", "build")
-	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
-	command.MarkFlagsMutuallyExclusive("await-import", "import-from")
-	command.MarkFlagsMutuallyExclusive("data-from", "import-from")
-	command.MarkFlagsMutuallyExclusive("await-import", "wait")
 	return command
 }
 
-// applyFlags are the flags of `colloid apply` that matter once the files are loaded.
+// applyFlags are the flags of `colloid apply` and `colloid up` that matter once the files are loaded.
 type applyFlags struct {
 	deploy.Flags
 	force, removeOrphans bool
+	copier               Copier
 }
 
-func (f applyFlags) apply(ctx context.Context, a *client.App, files fileFlags, copier Copier) error {
-	all, orphans, err := loadFiles(a, files)
-	if err != nil {
-		return err
+func (f *applyFlags) register(command *cobra.Command, files *fileFlags) {
+	f.Format.Register(command, client.Result{}, api.Plan{})
+	command.Flags().BoolVar(&f.DryRun, "dry-run", false, "print the changes without applying them")
+	command.Flags().BoolVar(&f.force, "force", false, "apply despite a conflict, a changed volume mount, a suspicious VIP or too little space for a copy")
+	command.Flags().BoolVar(&f.removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
+	command.Flags().StringVar(&files.imports.Host, "import-from", "", "fill the new volumes for absolute paths from those paths on this `HOST`")
+	command.Flags().BoolVar(&files.imports.StartEmpty, "start-empty", false, "let the new volumes for absolute paths start without data, unless they are imported")
+	command.Flags().BoolVarP(&f.Yes, "yes", "y", false, "do not ask before turning off a volume's failover, or before a copy joins a network of its source")
+	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
+		`start no workload on a new volume until "colloid volumes import" has provided its data`)
+	registerVerbose(command, &f.Verbose)
+	f.copier.Register(command)
+	f.Wait.RegisterForRelease(command)
+	command.MarkFlagsMutuallyExclusive("dry-run", "build")
+	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
+	command.MarkFlagsMutuallyExclusive("data-from", "import-from")
+	command.MarkFlagsMutuallyExclusive("await-import", "import-from")
+	command.MarkFlagsMutuallyExclusive("await-import", "wait")
+}
+
+// parse checks the flags, and passes on those that concern the files.
+func (f *applyFlags) parse(a *client.App, command *cobra.Command, files *fileFlags) error {
+	if f.Format == client.FormatJSON && !f.DryRun {
+		a.WantResult()
+	}
+
+	f.Wait.LikeCompose = f.Wait.LikeCompose && !files.awaitImport
+	files.verbose = f.Verbose
+	files.imports.Allowed = files.allowed
+	files.imports.StartEmpty = files.imports.StartEmpty || command.Flags().Changed("data-from")
+	return f.copier.Parse()
+}
+
+// apply deploys some workloads. project is nil if they come from native files.
+func (f *applyFlags) apply(ctx context.Context, a *client.App, files fileFlags, project *placedProject, all []draft) error {
+	if project != nil && !files.selfContained {
+		a.Announce(project.Name)
 	}
 	if files.imports.Host != "" && !slices.ContainsFunc(all, draft.importsPaths) {
 		return exit.Rejected("--import-from has no effect, because no absolute path is listed under `replicate` in x-colloid")
@@ -145,6 +159,7 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, files fileFlags, c
 			return err
 		}
 
+		orphans := project.orphans()
 		goal.Force = f.force
 		if f.removeOrphans {
 			goal.Delete = orphans
@@ -152,7 +167,12 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, files fileFlags, c
 			goal.Orphans = orphans
 			warnOfOrphans(a, orphans)
 		}
-		return copier.Apply(ctx, s, &deploy.Deployment{Flags: f.Flags, Sources: sources, File: files.inRepository()}, goal)
+
+		err = f.copier.Apply(ctx, s, &deploy.Deployment{Flags: f.Flags, Sources: sources, File: files.inRepository()}, goal)
+		if err == nil && project != nil && !f.DryRun {
+			project.rememberWarnings(a)
+		}
+		return err
 	})
 }
 
@@ -168,7 +188,7 @@ func (f fileFlags) inRepository() string {
 }
 
 func registerVerbose(command *cobra.Command, verbose *bool) {
-	command.Flags().BoolVar(verbose, "verbose", false, "also print the notes about unchanged parts of the files")
+	command.Flags().BoolVar(verbose, "verbose", false, "also print the notes and warnings about unchanged parts of the files")
 }
 
 func warnOfOrphans(a *client.App, keys []string) {
@@ -192,7 +212,8 @@ command warns of that.`,
 		Example: "  colloid diff -f web.colloid",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			all, orphans, err := loadFiles(a, files)
+			files.verbose = flags.Verbose
+			all, project, err := loadFiles(a, files)
 			if err != nil {
 				return err
 			}
@@ -203,8 +224,8 @@ command warns of that.`,
 					return err
 				}
 
-				goal.Orphans = orphans
-				warnOfOrphans(a, orphans)
+				goal.Orphans = project.orphans()
+				warnOfOrphans(a, goal.Orphans)
 				return printDifferences(s, goal, flags)
 			})
 		},

@@ -1,9 +1,13 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
@@ -12,8 +16,51 @@ import (
 	"colloid.net/cli/images/builder"
 )
 
-// buildImages builds and pushes the images of a project's services that have a build section, and pins their workloads.
-func buildImages(ctx context.Context, a *client.App, builderName string, project *compose.Project, all []draft) error {
+// buildFlags are the flags of the commands that build images.
+type buildFlags struct {
+	always, never bool
+	builder       string
+	arguments     []string // for the builder, besides those of the file
+}
+
+func (f *buildFlags) register(command *cobra.Command) {
+	command.Flags().BoolVar(&f.always, "build", false, "build the images of a Compose file on this machine, and push them")
+	images.RegisterBuilder(command, &f.builder)
+}
+
+// buildNeeded builds as Docker Compose does: all images with --build, and otherwise those that cannot be found.
+func (f *buildFlags) buildNeeded(ctx context.Context, a *client.App, p *placedProject, all []draft) error {
+	needed := slices.DeleteFunc(slices.Clone(all), func(d draft) bool {
+		key := cmp.Or(d.basis, d.Key)
+		if f.never || !p.BuildsImage(client.NameOf(key)) {
+			return true
+		}
+		return !f.always && (d.hasImageLineOf(p.stored[key]) || imageExists(ctx, a, d.Spec.Image))
+	})
+	if len(needed) == 0 {
+		return nil
+	}
+	return f.buildImages(ctx, a, p.Project, needed, all)
+}
+
+// imageExists reports whether this machine has pushed an image, or a registry has it.
+func imageExists(ctx context.Context, a *client.App, image string) bool {
+	if a.PushedImages().Find(image) != nil {
+		return true
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+
+	find := func(s *client.Session) error {
+		_, err := images.NewTagResolver(s).Current(ctx, image)
+		return err
+	}
+	return !strings.HasPrefix(image, "localhost/") && a.With(find) == nil
+}
+
+// buildImages builds and pushes the images of the selected services that have a build section. It pins all workloads that use them.
+func (f *buildFlags) buildImages(ctx context.Context, a *client.App, project *compose.Project, selected, all []draft) error {
 	architecture, err := cellArchitecture(a)
 	if err != nil {
 		return err
@@ -24,16 +71,15 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 		return exit.Rejected(err.Error())
 	}
 
-	// Only some of the services may have been selected.
 	builds = slices.DeleteFunc(builds, func(build compose.Build) bool {
-		return !slices.ContainsFunc(all, func(d draft) bool { return d.Spec.Image == build.Image })
+		return !slices.ContainsFunc(selected, func(d draft) bool { return d.Spec.Image == build.Image })
 	})
 	if len(builds) == 0 {
 		a.Talk("no service has a build section")
 		return nil
 	}
 
-	candidates, err := images.Builders(a, builderName)
+	candidates, err := images.Builders(a, f.builder)
 	if err != nil {
 		return err
 	}
@@ -45,6 +91,7 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 
 	for _, build := range builds {
 		a.Talk("%s: building with %s", build.Image, b)
+		build.Arguments = slices.Insert(build.Arguments, slices.Index(build.Arguments, "--"), f.arguments...)
 		if err := runBuild(ctx, a, b, project, build); err != nil {
 			return &exit.Error{Code: exit.Failed, Lines: []string{build.Image + ": " + err.Error(), "nothing was written"}, Cause: ctx.Err()}
 		}

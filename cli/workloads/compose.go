@@ -33,19 +33,12 @@ contains the values of variables, including secrets that come from the environme
 		Args:        cobra.NoArgs,
 		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
-			if err := files.useDefaultFiles(a); err != nil {
-				return err
-			}
-
-			project, err := files.openProject(a)
+			project, err := files.needProject(a)
 			if err != nil {
 				return err
 			}
-			if project == nil {
-				return exit.Errorf(exit.Usage, "specify a Compose file with -f; its name must end in .yaml or .yml")
-			}
 
-			_, text, err := convertProject(a, files, project, nil)
+			_, text, err := convertProject(a, files, project, nil, nil)
 			if err != nil {
 				return err
 			}
@@ -68,7 +61,7 @@ contains the values of variables, including secrets that come from the environme
 func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 	options := f.compose
 	options.Files, options.Variables = f.files, f.variables
-	options.Build = f.build != nil
+	options.Build = options.Build || f.build != nil
 	options.SelfContained = f.selfContained
 	if f.selfContained && !slices.Equal(f.files, []string{"-"}) {
 		return nil, exit.Errorf(exit.Usage, "--self-contained needs -f - and no other file")
@@ -89,7 +82,7 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 
 	isCompose := func(name string) bool { return compose.IsFile(name) || (name == "-" && compose.IsText(options.Input)) }
 	if !slices.ContainsFunc(f.files, isCompose) {
-		if options.Build {
+		if f.build != nil {
 			return nil, exit.Errorf(exit.Usage, "--build needs -f with a Compose file")
 		}
 		if options.Name != "" || len(options.Profiles)+len(options.EnvFiles) > 0 {
@@ -107,10 +100,16 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 		return nil, exit.Rejected(err.Error())
 	}
 
+	for service, containers := range f.scale {
+		if err := project.Scale(service, containers); err != nil {
+			return nil, exit.Rejected("--scale: " + err.Error())
+		}
+	}
 	return project, nil
 }
 
-func convertProject(a *client.App, f fileFlags, p *compose.Project, groups map[string]string) ([]workload.Block, string, error) {
+// convertProject converts a project, and prints the warnings that are not among seen.
+func convertProject(a *client.App, f fileFlags, p *compose.Project, groups map[string]string, seen []string) ([]workload.Block, string, error) {
 	variables, err := parseVariables(f.variables)
 	if err != nil {
 		return nil, "", err
@@ -118,7 +117,9 @@ func convertProject(a *client.App, f fileFlags, p *compose.Project, groups map[s
 
 	blocks, text, err := p.Convert(groups)
 	for _, warning := range p.Warnings {
-		a.Talk("warning: %s", warning)
+		if !slices.Contains(seen, warning) {
+			a.Talk("warning: %s", warning)
+		}
 	}
 
 	if err != nil {
@@ -169,8 +170,19 @@ func placeProject(a *client.App, f fileFlags, project *compose.Project) (*placed
 		return nil, err
 	}
 
-	p.blocks, _, err = convertProject(a, f, project, p.groups)
+	var seen []string
+	if record := a.SeenWarnings(p.Name).Load(); record != nil && !f.verbose && len(keysOfProject(p.stored, p.Name)) > 0 {
+		seen = *record
+	}
+
+	p.blocks, _, err = convertProject(a, f, project, p.groups, seen)
 	return p, err
+}
+
+// rememberWarnings keeps later commands from repeating the warnings of a deployed project. The cluster cannot tell which are
+// new, because a key that has no effect leaves no trace there.
+func (p *placedProject) rememberWarnings(a *client.App) {
+	_ = a.SeenWarnings(p.Name).Save(new(p.Warnings[p.LoadWarnings:])) // without the record, they are repeated
 }
 
 // unreadFor returns the value of plan.Desired.UnreadGroups for a service.
@@ -181,14 +193,17 @@ func (v projectVolumes) unreadFor(spec *workload.Spec) []string {
 	return v.unread
 }
 
-// orphans returns the keys of the workloads whose service was removed from the project.
+// orphans returns the keys of the workloads whose service was removed from the project. p may be nil.
 func (p *placedProject) orphans() []string {
+	if p == nil {
+		return nil
+	}
 	return slices.DeleteFunc(keysOfProject(p.stored, p.Name), func(key string) bool { return p.Defines(client.NameOf(key)) })
 }
 
-// prepareProject returns the selected services of a project, and its orphans.
-func prepareProject(a *client.App, f fileFlags, project *compose.Project) (all []draft, orphans []string, err error) {
-	p, err := placeProject(a, f, project)
+// prepareProject returns the selected services of a project.
+func prepareProject(a *client.App, f fileFlags, project *compose.Project) (all []draft, p *placedProject, err error) {
+	p, err = placeProject(a, f, project)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -198,8 +213,25 @@ func prepareProject(a *client.App, f fileFlags, project *compose.Project) (all [
 		return nil, nil, err
 	}
 
+	if f.noDependencies {
+		blocks = slices.DeleteFunc(blocks, func(b workload.Block) bool { return !isNamed(project, b.Name, f.compose.Services) })
+	}
+
 	all, err = p.prepare(a, f, blocks)
-	return all, p.orphans(), err
+	return all, p, err
+}
+
+// isNamed reports whether the arguments of a command name a workload of the project. No arguments name all of them.
+func isNamed(p *compose.Project, name string, services []string) bool {
+	return len(services) == 0 || slices.ContainsFunc(services, func(service string) bool { return workloadOf(p, service) == name })
+}
+
+// workloadOf returns the workload's name for an argument that is either a service or that name.
+func workloadOf(p *compose.Project, argument string) string {
+	if full := p.WorkloadName(argument); p.Defines(full) || !p.Defines(argument) {
+		return full
+	}
+	return argument
 }
 
 // prepare reads the files of some of the project's services.
@@ -312,5 +344,7 @@ func findUnmountedVolumes(s *client.Session, status *api.Status, p *compose.Proj
 }
 
 func keysOfProject(specs map[string]*workload.Spec, project string) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(specs)), func(key string) bool { return specs[key].Project != project })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(specs)), func(key string) bool {
+		return specs[key].Project != project || specs[key].Client != ""
+	})
 }

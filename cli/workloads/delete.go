@@ -3,8 +3,8 @@ package workloads
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -14,7 +14,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
+	"colloid.net/cli/instances"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/trust"
@@ -85,29 +85,48 @@ Volumes are kept. With --volumes, the project's volumes are deleted with all the
 // deleteWithVolumes deletes a project and the volumes that no other uses. Its releases outlive it for some minutes, so a
 // repeated command still finds those volumes.
 func deleteWithVolumes(ctx context.Context, a *client.App, project string, force, yes bool) error {
-	var names []string
-	err := a.With(func(s *client.Session) (err error) {
-		names, err = client.Agree(s, "the volumes of "+project, func(host *client.Session) ([]string, error) {
+	doomed, err := findDoomedVolumes(a, project)
+	if err != nil {
+		return err
+	}
+
+	if len(doomed.names) > 0 && !yes && instances.HasTerminalInput(a) {
+		a.Talk("%s", doomed.warning(project))
+		if err := volumes.Confirm(a); err != nil {
+			return err
+		}
+	}
+	return deleteData(ctx, a, project, doomed.names, force)
+}
+
+// doomedVolumes are the volumes that are deleted with a project.
+type doomedVolumes struct {
+	names   []string // as the cluster lists them
+	members []string // the volumes of the project's file, now or in an earlier release, whose data they contain
+}
+
+func findDoomedVolumes(a *client.App, project string) (doomed doomedVolumes, err error) {
+	err = a.With(func(s *client.Session) error {
+		doomed, err = client.Agree(s, "the volumes of "+project, func(host *client.Session) (doomedVolumes, error) {
 			return exclusiveVolumes(host, project)
 		})
 		if err != nil {
 			return err
 		}
-		return checkMayRemove(s, names)
+		return checkMayRemove(s, doomed.names)
 	})
-	if err != nil {
-		return err
-	}
+	return doomed, err
+}
 
-	input, isFile := a.Input.(*os.File)
-	isInteractive := isFile && output.IsTerminal(input)
-	if len(names) > 0 && !yes && isInteractive {
-		a.Talk("This deletes %s, and all data and snapshots of %s. It cannot be undone.", project, strings.Join(names, ", "))
-		if err := volumes.Confirm(a); err != nil {
-			return err
-		}
+func (d doomedVolumes) warning(project string) string {
+	if len(d.names) == 0 {
+		return "This deletes " + project + ", which has no volumes."
 	}
+	return fmt.Sprintf("This deletes %s, and all data and snapshots of %s. It cannot be undone.", project, strings.Join(d.names, ", "))
+}
 
+// deleteData deletes a project, and then the named volumes.
+func deleteData(ctx context.Context, a *client.App, project string, names []string, force bool) error {
 	// Nothing is left that an interrupted restore could save.
 	if err := deleteProject(ctx, a, project, plan.Goal{Force: force, DeletesData: true}); err != nil {
 		return err
@@ -143,15 +162,15 @@ func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
 }
 
 // exclusiveVolumes returns the volumes of a project that no other project uses.
-func exclusiveVolumes(s *client.Session, project string) ([]string, error) {
+func exclusiveVolumes(s *client.Session, project string) (d doomedVolumes, err error) {
 	status, err := s.Status(false)
 	if err != nil {
-		return nil, err
+		return d, err
 	}
 
 	h, err := deploy.ReadHistory(s, status, project)
 	if err != nil {
-		return nil, err
+		return d, err
 	}
 
 	// A volume that an earlier release had under another name may belong to anyone by now.
@@ -159,7 +178,18 @@ func exclusiveVolumes(s *client.Session, project string) ([]string, error) {
 		isNamed := slices.Contains(h.VolumesOf(h.Stored), name) || strings.HasPrefix(name, project+"-")
 		return isNamed && !deploy.IsUsedOutside(status, plan.FindVolume(status, name), project)
 	}
-	return slices.DeleteFunc(h.AllVolumes(), func(name string) bool { return !isOwn(name) }), nil
+	d.names = slices.DeleteFunc(h.AllVolumes(), func(name string) bool { return !isOwn(name) })
+
+	for _, name := range d.names {
+		d.members = append(d.members, deploy.DirectoriesOf(h.Stored, name)...)
+		for _, release := range h.Releases {
+			d.members = append(d.members, deploy.DirectoriesOf(deploy.SpecsOf(release), name)...)
+		}
+	}
+
+	slices.Sort(d.members)
+	d.members = slices.Compact(d.members)
+	return d, nil
 }
 
 // OwnEntry returns the operator's entry in the roster. It is zero if the cluster requires no signatures.
@@ -226,7 +256,7 @@ func deleteProject(ctx context.Context, a *client.App, project string, goal plan
 		}
 
 		restore := redirectOutput(a, io.Discard)
-		_, err = deploy.StopDependants(ctx, s, goal.Delete)
+		_, err = deploy.StopDependants(ctx, s, plan.Stop, goal.Delete)
 		restore()
 		if ctx.Err() != nil {
 			return ctx.Err()

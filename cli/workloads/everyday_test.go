@@ -156,7 +156,7 @@ func TestTyposGetSuggestions(t *testing.T) {
 	d := clitest.New(t)
 	d.Status = d.SampleStatus()
 	for command, want := range map[string]string{
-		"statsu": "status", "aply -f x": "apply", "images prnue": "prune", "apply --wiat": "--wait", "status wbe": "web",
+		"statsu": "stats or status", "aply -f x": "apply", "images prnue": "prune", "apply --wiat": "--wait", "status wbe": "web",
 		"cells drain twoo": "two",
 	} {
 		if r := d.Run("", strings.Fields(command)...); r.Exit == 0 || !strings.Contains(r.Errors, "did you mean "+want) {

@@ -24,15 +24,20 @@ import (
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/operator"
 )
 
 // fileFlags are the flags of every command that reads configuration.
 type fileFlags struct {
-	files     []string
-	variables []string
-	allowed   []string // paths outside the project that it may use
-	compose   compose.Options
-	pull      bool // resolve image tags again
+	files          []string
+	variables      []string
+	allowed        []string // paths outside the project that it may use
+	compose        compose.Options
+	pull           bool           // resolve image tags again
+	noDependencies bool           // select only the named services
+	scale          map[string]int // overrides the number of containers, by service
+	quiet          bool           // do not name the files that were found
+	verbose        bool           // repeat the warnings that the operator has seen
 	// awaitImport keeps workloads from starting on new volumes, until those have been imported.
 	awaitImport bool
 	imports     volumes.Import
@@ -42,10 +47,13 @@ type fileFlags struct {
 	build func(*compose.Project, []draft) error
 }
 
-func (f *fileFlags) register(command *cobra.Command) {
+func (f *fileFlags) register(command *cobra.Command) { f.registerWith(command, "p") }
+
+// registerWith is like register, with another shorthand for --project-name, or none.
+func (f *fileFlags) registerWith(command *cobra.Command, project string) {
 	command.Flags().StringArrayVarP(&f.files, "file", "f", nil,
 		"configuration file, Compose file (.yaml) or - for standard input; may be repeated")
-	command.Flags().StringVarP(&f.compose.Name, "project-name", "p", "", "Compose project name (default: from the file or its directory)")
+	command.Flags().StringVarP(&f.compose.Name, "project-name", project, "", "Compose project name (default: from the file or its directory)")
 	command.Flags().StringArrayVar(&f.compose.Profiles, "profile", nil, "Compose profile to enable; may be repeated")
 	command.Flags().StringArrayVar(&f.compose.EnvFiles, "env-file", nil, "Compose variables file (default .env); may be repeated")
 	registerVariables(command, &f.variables)
@@ -88,7 +96,7 @@ func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
 	}
 
 	f.compose.Discovered = os.Getenv("COMPOSE_FILE") == ""
-	if len(f.files) > 0 {
+	if len(f.files) > 0 && !f.quiet {
 		a.Talk("using %s", strings.Join(f.files, ", "))
 	}
 
@@ -98,6 +106,30 @@ func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
 // registerPull adds the flag of the commands that resolve image tags.
 func (f *fileFlags) registerPull(command *cobra.Command) {
 	command.Flags().BoolVar(&f.pull, "pull", false, "update each image to the one that its tag points to now")
+}
+
+// registerPullPolicy adds Compose's form of that flag.
+func (f *fileFlags) registerPullPolicy(command *cobra.Command) {
+	command.Flags().Func("pull", "`POLICY` for image tags: always looks them up again, and missing only looks up new ones", func(policy string) error {
+		f.pull = policy == "always"
+		if !f.pull && policy != "missing" && policy != "policy" {
+			return errors.New("expected always or missing, because each host fetches the images that it lacks")
+		}
+		return nil
+	})
+}
+
+// needProject opens the Compose project of a command that accepts no native files.
+func (f *fileFlags) needProject(a *client.App) (*compose.Project, error) {
+	if err := f.useDefaultFiles(a); err != nil {
+		return nil, err
+	}
+
+	project, err := f.openProject(a)
+	if err == nil && project == nil {
+		err = exit.Errorf(exit.Usage, "specify a Compose file with -f; its name must end in .yaml or .yml")
+	}
+	return project, err
 }
 
 // registerSelfContained adds the flag of the commands to which the web console passes text.
@@ -114,10 +146,11 @@ func registerVariables(command *cobra.Command, variables *[]string) {
 // draft is a workload of a file, before its image has been chosen and its directories have been read.
 type draft struct {
 	plan.Desired
-	files        *filetree.Project // reads the sources
-	basis        string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
-	pull         bool              // resolve the image's tag even if it is already pinned
-	isPinnedAnew bool              // this command has resolved the image
+	files        *filetree.Project  // reads the sources
+	basis        string             // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
+	pull         bool               // resolve the image's tag even if it is already pinned
+	isPinnedAnew bool               // this command has resolved the image
+	resolved     *operator.Resolved // the argument of pin, or nil
 }
 
 // addNote adds a note about a choice that this command has made.
@@ -184,15 +217,15 @@ func (d draft) importsPaths() bool {
 }
 
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
-// orphans lists the workloads of a Compose project that its files no longer define.
-func loadFiles(a *client.App, flags fileFlags) (all []draft, orphans []string, err error) {
+// placed is nil for native files.
+func loadFiles(a *client.App, flags fileFlags) (all []draft, placed *placedProject, err error) {
 	if err := flags.useDefaultFiles(a); err != nil {
 		return nil, nil, err
 	}
 
 	project, err := flags.openProject(a)
 	if project != nil {
-		all, orphans, err = prepareProject(a, flags, project)
+		all, placed, err = prepareProject(a, flags, project)
 		if err == nil && flags.build != nil {
 			err = flags.build(project, all)
 		}
@@ -210,7 +243,7 @@ func loadFiles(a *client.App, flags fileFlags) (all []draft, orphans []string, e
 		a.Talk("%s: no workloads defined", strings.Join(flags.files, ", "))
 	}
 
-	return all, orphans, nil
+	return all, placed, nil
 }
 
 // named prepares a block for commands that need only its key.

@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -28,11 +29,12 @@ const fillTimeout = 10 * time.Minute
 
 // jobFlags are the flags of `colloid run`.
 type jobFlags struct {
-	files                    fileFlags
-	variables, networks      []string
-	user, entrypoint         string
-	keep, input              bool
-	noDependencies, terminal bool
+	files                       fileFlags
+	variables, networks         []string
+	build                       buildFlags
+	user, entrypoint, directory string
+	keep, input                 bool
+	noDependencies, terminal    bool
 
 	missing    []workload.Block // dependencies of the template that the cluster lacks
 	stopped    []string         // keys of those that were stopped
@@ -46,25 +48,25 @@ func RunJobCommand(a *client.App) *cobra.Command {
 	var flags jobFlags
 	var streams instances.StreamFlags
 	command := &cobra.Command{
-		Use:   "run [flags] IMAGE|SERVICE [ARGUMENT...]",
-		Short: "Run a one-off job and print its output",
-		Long: `Runs an image once on some host, connected to this command's standard input, output and error.
+		Use:   "run [flags] SERVICE|IMAGE:TAG [ARGUMENT...]",
+		Short: "Run a one-off command in a new container",
+		Long: `Runs a service or an image once on some host, connected to this command's standard input, output and error.
 Every byte is delivered, and nothing is logged. The job is deleted afterwards.
 The job gets a terminal if your standard input and output are terminals.
 
 The exit status is the job's, or 125 if it could not run or the connection was lost. The job is then killed, and never
 runs a second time. Signals are forwarded to it; a second Ctrl-C kills it.
 
-With -f, the first argument is a service or workload in that file. The job gets its image, variables, files,
+SERVICE belongs to the Compose file in the working directory, or to the file of -f. The job gets its image, variables, files,
 networks and volumes, but not its ports or DNS names. ARGUMENT replaces a Compose service's command and keeps its
 entrypoint. In a workload file it replaces args or, if there are none, command. While a service with a writable volume
 is running, ARGUMENT is required, because a second copy of its program could corrupt the data.
 The dependencies of a Compose service are created or started first.
 
-Beside a Compose file, a service needs no -f. To run an image that has the name of a service, add its tag.`,
+An image needs a tag, so that a mistyped service never runs a stranger's image. -p PROJECT goes before "run".`,
 		Example: "  colloid run --network shop-default redis:7 redis-cli -h cache ping\n" +
-			"  colloid run -f compose.yaml app ./manage.py clearsessions\n" +
-			"  colloid run -f compose.yaml app pg_dump -h db > backup.sql",
+			"  colloid run --rm app ./manage.py clearsessions\n" +
+			"  colloid run --rm app pg_dump -h db > backup.sql",
 		Args:        cobra.MinimumNArgs(1),
 		Annotations: client.Properties{Streams: true, TakesWords: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -94,12 +96,17 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 
 			warnOfDataDirectories(a, d)
 			d.basis = basis
-			return flags.run(command.Context(), a, d, token)
+			return flags.run(command.Context(), a, d, func(job *client.Replica) error {
+				return instances.AttachJob(command.Context(), a, job, token, flags.input, flags.terminal, deploy.ExitNotRun)
+			})
 		},
 	}
 
-	flags.files.register(command)
-	flags.files.registerPull(command)
+	flags.files.quiet = true
+	flags.files.compose.Build = true
+	flags.files.registerWith(command, "") // in Docker Compose, this -p publishes a port
+	flags.files.registerPullPolicy(command)
+	flags.build.register(command)
 	flags.files.registerSelfContained(command)
 	set := command.Flags()
 	set.SetInterspersed(false)
@@ -107,6 +114,7 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 	set.StringArrayVar(&flags.networks, "network", nil, "network to join; may be repeated")
 	set.StringVarP(&flags.user, "user", "u", "", "run as USER[:GROUP]")
 	set.StringVar(&flags.entrypoint, "entrypoint", "", "replace the image's entrypoint")
+	set.StringVarP(&flags.directory, "workdir", "w", "", "working directory in the container")
 	streams.Register(set)
 	set.BoolVar(&flags.keep, "keep", false, "do not delete the job afterwards, even on Ctrl-C")
 	set.BoolVar(&flags.noDependencies, "no-deps", false, "do not start the dependencies of a Compose service")
@@ -117,30 +125,22 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 	return command
 }
 
-// openProject returns the Compose project of -f or, if name is one of its services, that of the working directory.
+// openProject returns the Compose project of -f or, unless name is an image, that of the working directory.
 func (f *jobFlags) openProject(a *client.App, name string) (*compose.Project, error) {
-	isImage := strings.ContainsAny(name, ":/")
-	if len(f.files.files) > 0 || isImage {
-		return f.files.openProject(a)
+	if !isTagged(name) {
+		if err := f.files.useDefaultFiles(a); err != nil {
+			return nil, err
+		}
 	}
 
-	files := f.files
-	if err := files.useDefaultFiles(a); err != nil {
-		return nil, err
+	project, err := f.files.openProject(a)
+	if err == nil && project == nil && f.build.always {
+		err = exit.Errorf(exit.Usage, "--build needs a service of a Compose file")
 	}
-
-	project, err := files.openProject(a)
-	if project == nil {
-		return nil, err
-	}
-	if !project.Defines(name) && !project.Defines(project.WorkloadName(name)) {
-		a.Talk("%s is not a service of the project, so it is run as an image", name)
-		return f.files.openProject(a)
-	}
-
-	f.files = files
-	return project, nil
+	return project, err
 }
+
+func isTagged(image string) bool { return client.WithTag(image) == image }
 
 // template returns the workload on which the job is based.
 func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) {
@@ -149,10 +149,7 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 	switch {
 	case err != nil:
 	case project != nil:
-		if !project.Defines(name) {
-			name = project.WorkloadName(name)
-		}
-
+		name = workloadOf(project, name)
 		f.project, err = placeProject(a, f.files, project)
 		if err != nil {
 			break
@@ -168,6 +165,8 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 			blocks = append(blocks, block)
 			return named(block)
 		})
+	case !isTagged(name):
+		err = exit.Errorf(exit.Usage, "%s is not a service, because this directory has no compose.yaml\n  To run an image, add its tag.", name)
 	default:
 		blocks, err = workload.Parse("run", []byte("job image {\nimage "+syntax.Quote(name)+"\n}"))
 		name = "image"
@@ -199,7 +198,10 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	block.Kind, block.Line = workload.KindJob, 0
 	block.Name = fmt.Sprintf("run-%.40s-%.6s", block.Name, strings.ToLower(rand.Text()))
 	f.ownProgram = len(arguments) == 0 && f.entrypoint == "" && !s.Job
-	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule, s.Project = true, workload.RestartNever, 1, false, "", ""
+	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule = true, workload.RestartNever, 1, false, ""
+	if len(s.HostMounts) == 0 { // host policy grants paths to a project
+		s.Project = ""
+	}
 	s.TimeZone = ""
 	s.Ports, s.VIPs, s.Ingress, s.Aliases = nil, nil, nil, nil
 	s.ProxyProtocol = false
@@ -223,9 +225,8 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 		s.Arguments = arguments
 	}
 
-	if f.user != "" {
-		s.User = f.user
-	}
+	s.User = cmp.Or(f.user, s.User)
+	s.Container.WorkDir = cmp.Or(f.directory, s.Container.WorkDir)
 
 	hasTerm := slices.ContainsFunc(s.Environment, func(v string) bool { return strings.HasPrefix(v, "TERM=") })
 	if f.terminal && !hasTerm && s.Runtime == workload.RuntimeOCI {
@@ -278,7 +279,8 @@ func warnOfDataDirectories(a *client.App, job draft) {
 	}
 }
 
-func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, token string) error {
+// run creates a job, calls attach once a host has accepted it, and then deletes it.
+func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(*client.Replica) error) error {
 	var filler *volumes.Filler
 	err := a.With(func(s *client.Session) (err error) {
 		if err := f.startDependencies(ctx, s); err != nil {
@@ -297,7 +299,7 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, token string
 		job, result = deploy.AwaitJob(ctx, a, d.Key, f.awaited)
 	}
 	if result == nil {
-		result = instances.AttachJob(ctx, a, job, token, f.input, f.terminal, deploy.ExitNotRun)
+		result = attach(job)
 	}
 
 	if f.keep || a.With(func(s *client.Session) error { return deleteJob(ctx, s, d.Key) }) != nil {
@@ -309,7 +311,17 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, token string
 
 // createJob writes a job, and returns the filler of its new volumes.
 func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*volumes.Filler, error) {
-	goal, sources, err := f.files.complete(s, []draft{d})
+	all := []draft{d}
+	if f.project != nil {
+		restore := redirectOutput(s.App, s.App.Errors)
+		err := f.build.buildNeeded(ctx, s.App, f.project, all)
+		restore()
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	goal, sources, err := f.files.complete(s, all)
 	if err != nil {
 		return nil, err
 	}

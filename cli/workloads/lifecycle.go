@@ -20,17 +20,51 @@ import (
 
 // lifecycleCommand completes a command whose arguments name workloads and projects.
 func lifecycleCommand(a *client.App, wait *deploy.WaitFlags, command *cobra.Command) *cobra.Command {
-	command.Args = cobra.MinimumNArgs(1)
+	command.Args = cobra.ArbitraryArgs
 	command.ValidArgsFunction = a.CompleteKeys
+	wait.LikeCompose = true
 	wait.Register(command)
-	return command
+	return a.InProject(command)
+}
+
+const lifecycleHelp = `
+
+Without arguments, the command acts on the Compose project in the working directory. It waits for the containers of
+Compose services, unless you pass --wait=false.`
+
+// enabledServices returns the keys of the selected project's deployed services that an action suits. As in Docker Compose, that
+// leaves out the services of other profiles.
+func enabledServices(s *client.Session, action plan.Action) ([]string, error) {
+	project, err := s.App.NeedProject()
+	if err != nil {
+		return nil, err
+	}
+
+	s.App.Announce(project.Name)
+	keys, err := s.Select(nil)
+	if err != nil {
+		return nil, err
+	}
+	registers, err := s.Read(keys...)
+	if err != nil {
+		return nil, err
+	}
+
+	isSuited := func(spec *workload.Spec) bool { return suits(action, spec) }
+	return slices.DeleteFunc(keys, func(key string) bool {
+		return !s.App.IsEnabled(key) || !slices.ContainsFunc(client.SpecsIn(registers.Get(key)), isSuited)
+	}), nil
 }
 
 // expandProjects returns the distinct keys that names select. Of a project's workloads it returns those that the action suits.
 func expandProjects(s *client.Session, names []string, action plan.Action) (all []string, err error) {
-	for _, name := range names {
-		name = s.Qualify(name)
-		keys, err := s.Keys(name)
+	if len(names) == 0 {
+		return enabledServices(s, action)
+	}
+
+	for _, typed := range names {
+		name := s.Qualify(typed)
+		keys, err := s.Keys(typed)
 		if err != nil {
 			return nil, err
 		}
@@ -69,12 +103,16 @@ func suits(action plan.Action, spec *workload.Spec) bool {
 	return true
 }
 
-// act starts or restarts the named workloads and projects.
+// act stops, starts or restarts the named workloads and projects.
 func act(ctx context.Context, a *client.App, action plan.Action, names []string, wait deploy.WaitFlags) error {
 	return a.With(func(s *client.Session) error {
 		keys, err := expandProjects(s, names, action)
 		if err != nil {
 			return err
+		}
+
+		if action == plan.Stop {
+			return stop(ctx, s, action, keys, wait)
 		}
 
 		_, err = deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(action, keys)}, deploy.Flags{Wait: wait})
@@ -86,32 +124,27 @@ func act(ctx context.Context, a *client.App, action plan.Action, names []string,
 func StopCommand(a *client.App) *cobra.Command {
 	var wait deploy.WaitFlags
 	command := lifecycleCommand(a, &wait, &cobra.Command{
-		Use:   "stop NAME|PROJECT...",
-		Short: "Stop workloads and keep their configuration and volumes",
-		Long: `Scales the workloads to 0 and remembers their number of replicas for "colloid start". The next "colloid apply" of
-their file starts them too. A Compose service stops once the services that depend on it have exited.`,
+		Use:   "stop [SERVICE|PROJECT...]",
+		Short: "Stop services, and keep their containers",
+		Long: `Scales the workloads to 0 and remembers their number of replicas for "colloid start". The next "colloid up" of
+their file starts them too. A Compose service stops once the services that depend on it have exited.` + lifecycleHelp,
 		Example: "  colloid stop shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
-			return a.With(func(s *client.Session) error { return stop(command.Context(), s, names, wait) })
+			return act(command.Context(), a, plan.Stop, names, wait)
 		},
 	})
 
-	command.Long = strings.Replace(command.Long, deploy.WaitHelp, "The command returns once the instances are stopping. --wait waits until they have exited.", 1)
+	command.Long = strings.Replace(command.Long, deploy.WaitHelp, "With --wait, the command also waits until the instances of other workloads have exited.", 1)
 	return command
 }
 
-func stop(ctx context.Context, s *client.Session, names []string, wait deploy.WaitFlags) error {
-	keys, err := expandProjects(s, names, plan.Stop)
-	if err != nil {
-		return err
-	}
-
-	rest, earlier := deploy.StopDependants(ctx, s, keys)
+func stop(ctx context.Context, s *client.Session, action plan.Action, keys []string, wait deploy.WaitFlags) error {
+	rest, earlier := deploy.StopDependants(ctx, s, action, keys)
 	if earlier != nil && !errors.Is(earlier, deploy.ErrConflict) {
 		return earlier
 	}
 
-	_, err = deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(plan.Stop, rest)}, deploy.Flags{})
+	_, err := deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(action, rest)}, deploy.Flags{})
 	if err := cmp.Or(err, earlier); err != nil {
 		return err
 	}
@@ -122,10 +155,10 @@ func stop(ctx context.Context, s *client.Session, names []string, wait deploy.Wa
 func StartCommand(a *client.App) *cobra.Command {
 	var wait deploy.WaitFlags
 	return lifecycleCommand(a, &wait, &cobra.Command{
-		Use:   "start NAME|PROJECT...",
-		Short: "Start workloads that were stopped",
+		Use:   "start [SERVICE|PROJECT...]",
+		Short: "Start services that were stopped",
 		Long: `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again,
-and so does a job that has failed, or a stopped job of a Compose file.`,
+and so does a job that has failed, or a stopped job of a Compose file.` + lifecycleHelp,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			return act(command.Context(), a, plan.Start, names, wait)
@@ -136,16 +169,16 @@ and so does a job that has failed, or a stopped job of a Compose file.`,
 // RestartCommand returns `colloid restart`.
 func RestartCommand(a *client.App) *cobra.Command {
 	var wait deploy.WaitFlags
-	return lifecycleCommand(a, &wait, &cobra.Command{
-		Use:   "restart NAME|PROJECT... | WORKLOAD/INDEX",
-		Short: "Replace the instances of workloads, or run a job again",
+	command := lifecycleCommand(a, &wait, &cobra.Command{
+		Use:   "restart [SERVICE|PROJECT... | WORKLOAD/INDEX]",
+		Short: "Restart services, or run a job again",
 		Long: `Replaces the instances in a rolling update, with the same image and settings. After an automatic rollback, it uses
 the image and settings of the version that is running. The command skips a project's scheduled jobs, and does not
 restart a workload whose update has stalled. A Compose service keeps its container's files, so each old container
 stops before the new one starts.
 
 With WORKLOAD/INDEX, the command stops that one replica gracefully and starts it again on the same host. Nothing
-replaces the replica in the meantime. Host policy must allow this, as for "colloid exec".`,
+replaces the replica in the meantime. Host policy must allow this, as for "colloid exec".` + lifecycleHelp,
 		Example: "  colloid restart web --wait\n  colloid restart web/1",
 		RunE: func(command *cobra.Command, names []string) error {
 			if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/@") }) {
@@ -158,6 +191,9 @@ replaces the replica in the meantime. Host policy must allow this, as for "collo
 			return act(command.Context(), a, plan.Restart, names, wait)
 		},
 	})
+
+	command.Flags().Bool("no-deps", false, "do not restart dependent services, which is the default")
+	return command
 }
 
 func restartReplica(ctx context.Context, a *client.App, name string, wait deploy.WaitFlags) error {

@@ -46,6 +46,7 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored *client.Regis
 
 		previous, isUnsigned := d.previous(stored)
 		if !isUnsigned && d.isUpToDate(ctx, a, previous, tags) {
+			d.nextImage(a).Forget()
 			d.pull = false
 			d.addNote("%s: %s is still %s", d.Name(), d.Spec.Image, images.Digest(previous))
 		}
@@ -101,6 +102,10 @@ func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *worklo
 	name, image := d.Name(), d.Spec.Image
 	isSameLine := d.hasImageLineOf(previous)
 
+	if next := d.nextImage(a).Load(); next != nil && !d.pull && next.Replaces == digestOrNone(previous) {
+		return d.pin(&next.Resolved)
+	}
+
 	// This machine's own record of a push is the only source that needs no host's word.
 	if record := a.PushedImages().Find(image); record != nil {
 		if !isSameLine {
@@ -140,6 +145,21 @@ func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *worklo
 		d.addNote("warning: %s: %s was not pushed from this machine, so the host's image of that name is used", name, image)
 		return err
 	}
+}
+
+// nextImage returns the record of pull and build. A one-off job uses that of its service, so that a migration can precede the deploy.
+func (d *draft) nextImage(a *client.App) client.Record[client.NextImage] {
+	if d.Spec.Client != "" {
+		return a.NextImage(client.NameOf(d.basis), d.Spec.Image)
+	}
+	return a.NextImage(d.Name(), d.Spec.Image)
+}
+
+func digestOrNone(spec *workload.Spec) string {
+	if spec == nil {
+		return ""
+	}
+	return images.Digest(spec)
 }
 
 // choosePushed decides between the stored image and the one that this machine has pushed under the same name.
@@ -194,6 +214,7 @@ func (d *draft) pin(r *operator.Resolved) error {
 
 	copy(d.Spec.ImageDigest[:], raw)
 	d.isPinnedAnew = true
+	d.resolved = r
 	note := fmt.Sprintf("%s: %s is sha256:%x", d.Name(), d.Spec.Image, raw)
 	if r.Loaded {
 		d.IsPushed = true

@@ -1,10 +1,12 @@
 package workloads
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -19,19 +21,42 @@ import (
 type instanceRow struct {
 	Name     string `json:"name"` // accepted by logs, exec and cp
 	Workload string `json:"workload"`
+	Image    string `json:"image,omitempty"` // set only if Current
 	Host     string `json:"host"`
 	Current  bool   `json:"current"` // runs the version that the workload should run
 	api.InstanceInfo
 }
 
+// isRunning reports whether the instance has a process.
+func (r instanceRow) isRunning() bool {
+	up := []api.InstanceState{api.InstanceReady, api.InstanceUnready, api.InstanceDraining, api.InstancePaused}
+	return slices.Contains(up, r.State) || (r.State == api.InstanceStarting && !r.Started.IsZero())
+}
+
+func (r instanceRow) uptime() string {
+	if !r.isRunning() || r.Started.IsZero() {
+		return "-"
+	}
+	return output.Duration(max(0, int64(time.Since(r.Started).Seconds())))
+}
+
+// psFlags are the flags of `colloid ps`.
+type psFlags struct {
+	format                            client.OutputFormat
+	cell                              string
+	all, allProjects, quiet, services bool
+}
+
 // PsCommand returns `colloid ps`.
 func PsCommand(a *client.App) *cobra.Command {
-	var format client.OutputFormat
-	var cell string
+	var f psFlags
 	command := &cobra.Command{
-		Use:   "ps [WORKLOAD|PROJECT...]",
-		Short: "List containers and other instances",
-		Long: `Lists the instances on all hosts, by the names that logs, exec and cp accept. A number always means the same
+		Use:   "ps [SERVICE|PROJECT...]",
+		Short: "List containers",
+		Long: `Lists the containers of the Compose project in the working directory, or else those of all projects. The table also
+shows the containers that have exited or are about to start.
+
+The commands logs, exec and cp accept the names in the table. A number always means the same
 replica: db/1 has the volume db-1. A replica without an instance is listed as missing. A replica that is being
 replaced has two rows, and its name refers to the first row. RESTARTS counts the exits of this instance. STOPS
 counts how often Colloid has stopped the replica, as for an update or a move; the host's log has each reason.`,
@@ -40,43 +65,102 @@ counts how often Colloid has stopped the replica, as for an update or a move; th
 		ValidArgsFunction: a.CompleteKeys,
 		Annotations:       client.Properties{Immediate: true}.Annotations(),
 		RunE: func(_ *cobra.Command, names []string) error {
-			return a.With(func(s *client.Session) error {
-				status, err := StatusOf(s, names)
-				if err != nil {
-					return err
-				}
-
-				rows := replicaRows(status, status.Workloads...)
-				if cell != "" {
-					only, err := client.FindCell(status.Cells, cell)
-					if err != nil {
-						return err
-					}
-					rows = slices.DeleteFunc(rows, func(r instanceRow) bool { return r.Cell != only.ID })
-				}
-
-				if format == client.FormatJSON {
-					return a.PrintJSON(rows)
-				}
-
-				err = printInstances(a.Output, rows)
-				for _, w := range status.Workloads {
-					if state, why := w.ShownState(); state == api.WorkloadRouteFailed {
-						a.Talk("%s has a route that does not work: %s", client.NameOf(w.Key), why)
-					}
-					if len(w.Instances) == 0 && w.Replicas > 0 && !hasFixedReplicas(&w) && cell == "" {
-						a.Talk("%s has no instances: %s", client.NameOf(w.Key), client.WithHostNames(status, string(w.State)+reason(w.Reason)))
-					}
-				}
-
-				return err
-			})
+			return a.With(func(s *client.Session) error { return f.list(s, names) })
 		},
 	}
 
-	format.Register(command, []instanceRow{})
-	command.Flags().StringVar(&cell, "cell", "", "list only the instances on this host (host name or ID)")
-	return command
+	f.format.Register(command, []instanceRow{})
+	set := command.Flags()
+	set.StringVar(&f.cell, "cell", "", "list only the instances on this host (host name or ID)")
+	set.BoolVarP(&f.all, "all", "a", false, "also list stopped services")
+	set.BoolVarP(&f.allProjects, "all-projects", "A", false, "ignore the Compose file in the working directory")
+	set.BoolVarP(&f.quiet, "quiet", "q", false, "print only the names of the running containers")
+	set.BoolVar(&f.services, "services", false, "print only the names of the running services")
+	command.MarkFlagsMutuallyExclusive("quiet", "services", "output")
+	return a.InProject(command)
+}
+
+func (f psFlags) list(s *client.Session, names []string) error {
+	a := s.App
+	status, err := StatusOf(s, names)
+	if err != nil {
+		return err
+	}
+
+	if len(names) == 0 && !f.allProjects {
+		project, err := a.LocalProject()
+		if err != nil {
+			return err
+		}
+		isOther := func(w api.WorkloadStatus) bool { return project.Name != "" && w.Project != project.Name }
+		status.Workloads = slices.DeleteFunc(status.Workloads, isOther)
+	}
+
+	rows, err := f.rows(status)
+	switch {
+	case err != nil:
+		return err
+	case f.format == client.FormatJSON:
+		return a.PrintJSON(rows)
+	case f.quiet || f.services:
+		f.printNames(a, status, rows)
+		return nil
+	}
+
+	err = printInstances(a.Output, rows)
+	for _, w := range status.Workloads {
+		if state, why := w.ShownState(); state == api.WorkloadRouteFailed {
+			a.Talk("%s has a route that does not work: %s", client.NameOf(w.Key), why)
+		}
+		if len(w.Instances) == 0 && w.Replicas > 0 && !hasFixedReplicas(&w) && f.cell == "" {
+			a.Talk("%s has no instances: %s", client.NameOf(w.Key), client.WithHostNames(status, string(w.State)+reason(w.Reason)))
+		}
+	}
+	return err
+}
+
+func (f psFlags) rows(status *api.Status) ([]instanceRow, error) {
+	rows := replicaRows(status, status.Workloads...)
+	for _, w := range status.Workloads {
+		if f.all && w.Stopped && len(w.Instances) == 0 {
+			r := client.Replica{Key: w.Key, Info: api.InstanceInfo{State: stateStopped}}
+			rows = append(rows, instanceRow{Name: r.Name(), Workload: w.Key, Image: w.Image, Current: true, InstanceInfo: r.Info})
+		}
+	}
+	if f.cell == "" {
+		return rows, nil
+	}
+
+	only, err := client.FindCell(status.Cells, f.cell)
+	return slices.DeleteFunc(rows, func(r instanceRow) bool { return r.Cell != only.ID }), err
+}
+
+func (f psFlags) printNames(a *client.App, status *api.Status, rows []instanceRow) {
+	var names []string
+	for _, r := range rows {
+		switch {
+		case !f.all && !r.isRunning():
+		case f.services:
+			names = append(names, serviceName(a, client.FindWorkload(status, r.Workload)))
+		default:
+			names = append(names, r.Name)
+		}
+	}
+
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		a.Data("%s", name)
+	}
+}
+
+// serviceName returns the name of a workload within its project. Only the file knows the original spelling.
+func serviceName(a *client.App, w *api.WorkloadStatus) string {
+	name := client.NameOf(w.Key)
+	short := strings.TrimPrefix(name, w.Project+"-")
+	if project, _ := a.LocalProject(); project.File != nil {
+		return cmp.Or(project.File.ServiceOf(name), short)
+	}
+	return short
 }
 
 // StatusOf returns the status with only the named workloads and projects, or with all if names is empty.
@@ -111,14 +195,21 @@ func InstanceRows(status *api.Status, workloads ...api.WorkloadStatus) []instanc
 	for _, w := range workloads {
 		for _, r := range client.Replicas(status, w.Key) {
 			i := r.Info
-			rows = append(rows, instanceRow{r.Name(), w.Key, client.CellName(status, i.Cell), i.Digest == w.Digest, i})
+			row := instanceRow{Name: r.Name(), Workload: w.Key, Host: client.CellName(status, i.Cell), Current: i.Digest == w.Digest, InstanceInfo: i}
+			if row.Current {
+				row.Image = w.Image
+			}
+			rows = append(rows, row)
 		}
 	}
 	return rows
 }
 
-// stateMissing is the state in the row of a replica that has no instance.
-const stateMissing = "missing"
+// The states in the row of a replica that has no instance.
+const (
+	stateMissing = "missing"
+	stateStopped = "stopped"
+)
 
 // replicaRows is like InstanceRows, but adds a row for each replica that should have an instance and has none.
 func replicaRows(status *api.Status, workloads ...api.WorkloadStatus) []instanceRow {
@@ -150,18 +241,18 @@ func hasFixedReplicas(w *api.WorkloadStatus) bool {
 }
 
 func printInstances(w io.Writer, rows []instanceRow) error {
-	t := output.NewTable(w, "NAME", "HOST", "STATE", "RESTARTS", "STOPS", "VERSION", "PORTS").Optional("VERSION")
+	t := output.NewTable(w, "NAME", "HOST", "STATE", "RESTARTS", "STOPS", "UP", "IMAGE", "VERSION", "PORTS").Optional("VERSION", "STOPS")
 	for _, r := range rows {
 		state, version := string(r.State), output.ShortID(r.Digest)
 		if r.ExitCode != nil && *r.ExitCode > 0 {
 			state += fmt.Sprintf(" (%d)", *r.ExitCode)
 		}
-		if !r.Current && r.State != stateMissing {
+		if !r.Current && r.Digest != "" {
 			version += " (old)"
 		}
 
-		t.Row(r.Name, output.OrDash(r.Host), state, fmt.Sprint(r.Restarts), fmt.Sprint(r.Stops), output.OrDash(version),
-			output.OrDash(publishedPorts(r.InstanceInfo)))
+		t.Row(r.Name, output.OrDash(r.Host), state, fmt.Sprint(r.Restarts), fmt.Sprint(r.Stops), r.uptime(), output.OrDash(r.Image),
+			output.OrDash(version), output.OrDash(publishedPorts(r.InstanceInfo)))
 		if r.State != api.InstanceReady && r.State != api.InstanceEnded {
 			t.Note(r.Reason)
 		}

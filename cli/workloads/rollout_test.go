@@ -67,7 +67,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 	}
 
 	write("password", "geheim-4\n")
-	if r := run("diff", "-f", file); !strings.Contains(r.Output, "env_digest") || strings.Contains(r.Output, "geheim") {
+	if r := run("diff", "-f", file); !strings.Contains(r.Output, "secrets, files or long settings changed") || strings.Contains(r.Output, "geheim") {
 		t.Errorf("diff reports %q", r.Output)
 	}
 

@@ -46,8 +46,9 @@ workload whose update has stalled can only be scaled down.`,
 		},
 	}
 
+	wait.LikeCompose = true
 	wait.Register(command)
-	return command
+	return a.InProject(command)
 }
 
 // scale carries out edits whose keys are still names.

@@ -76,7 +76,7 @@ func selectServices(p *compose.Project, blocks []workload.Block, names []string)
 
 	selected := map[string]bool{}
 	for _, name := range names {
-		at := slices.IndexFunc(blocks, func(b workload.Block) bool { return b.Name == name || b.Name == p.WorkloadName(name) })
+		at := slices.IndexFunc(blocks, func(b workload.Block) bool { return b.Name == workloadOf(p, name) })
 		if at < 0 {
 			return nil, exit.Errorf(exit.Usage, "the project has no service %.80q\n  If that is a file, name it with -f.", name)
 		}
@@ -123,6 +123,10 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 
 	all, err := f.project.prepare(s.App, f.files, f.missing)
 	if err != nil {
+		return err
+	}
+
+	if err := f.build.buildNeeded(ctx, s.App, f.project, all); err != nil {
 		return err
 	}
 

@@ -15,3 +15,7 @@ func RollbackAdvice(project string, release uint32) string {
 	}
 	return "run `" + Format("colloid rollback %s %d", project, release) + "`"
 }
+
+// EnvironmentNoProject is the variable that keeps the CLI from looking for a Compose project. A program that runs the CLI sets
+// it, so that a name means the same in every working directory.
+const EnvironmentNoProject = "COLLOID_NO_PROJECT"

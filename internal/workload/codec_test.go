@@ -301,6 +301,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
 		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")
+		s.Recreation, s.FilesOf = 1, "stateful.db"
 		s.TimeZone, s.TimeoutSeconds = "UTC", 1
 		s.Replication = ReplicationSync
 		s.NetworkMode, s.HostNetwork = NetworkHost, "a"

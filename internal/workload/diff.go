@@ -22,6 +22,8 @@ func Diff(old, new *Spec) []string {
 	for _, l := range before {
 		switch i := slices.IndexFunc(after, func(other line) bool { return other.key == l.key }); {
 		case slices.Contains(after, l):
+		case i >= 0 && l.key == "env_digest":
+			changes = append(changes, "secrets, files or long settings changed")
 		case i >= 0 && !keys[l.key].repeats:
 			changes = append(changes, fmt.Sprintf("%s %s -> %s", l.key, l.text, after[i].text))
 		default:
@@ -42,6 +44,9 @@ func Diff(old, new *Spec) []string {
 	}
 
 	bothExist := old != nil && new != nil
+	if bothExist && old.Recreation != new.Recreation {
+		changes = append(changes, "new containers")
+	}
 	if len(changes) == 0 && bothExist && old.Digest() != new.Digest() {
 		changes = append(changes, "order of ports, vips, volumes or constraints")
 	}

@@ -117,3 +117,11 @@ func (s *Spec) checkReservation(l *problems) {
 	memory := cmp.Or(s.MemoryMiB, MemoryMiBMax)
 	l.need(s.Reserve.MemoryMiB <= memory, "reserve_mem", "%d mb, expected at most the limit of %d", s.Reserve.MemoryMiB, memory)
 }
+
+// RootManagesFiles reports whether the container's root has the capabilities to replace any user's files and keep their owners.
+func (c *Container) RootManagesFiles() bool {
+	isDropped := func(name string) bool {
+		return (slices.Contains(c.CapDrop, name) || slices.Contains(c.CapDrop, "ALL")) && !slices.Contains(c.CapAdd, name)
+	}
+	return !slices.ContainsFunc([]string{"CHOWN", "DAC_OVERRIDE", "FOWNER"}, isDropped)
+}

@@ -229,6 +229,11 @@ func (s *Spec) checkScheduling(l *problems) {
 		runsOnce := s.Job && s.Restart == RestartNever && s.Schedule == ""
 		l.need(runsOnce && len(s.Client) == len(ClientDigest("")), "", "invalid client, expected a digest in a job that runs once")
 	}
+	if s.FilesOf != "" {
+		_, name, isKey := SplitKey(s.FilesOf)
+		isOneOffContainer := s.Client != "" && s.Runtime == RuntimeOCI
+		l.need(isKey && ValidName(name) && isOneOffContainer, "", "invalid owner of files, expected a workload's key in a one-off container")
+	}
 
 	l.need(s.TimeoutSeconds == 0 || s.Job, "timeout", "only jobs have a time limit, expected a job block")
 	l.need(s.TimeoutSeconds <= TimeoutSecondsMax, "timeout", "%d s, expected at most 30 days", s.TimeoutSeconds)

@@ -69,6 +69,7 @@ func pinnedSize(s *Spec) int {
 	pinned.Generation = 0xff // leaves room for `colloid restart`
 	if s.DockerCompatible {
 		pinned.Incarnation = math.MaxUint16
+		pinned.Recreation = math.MaxUint8
 	}
 
 	return EncodedSize(&pinned)

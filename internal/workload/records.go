@@ -135,6 +135,8 @@ var recordCodecs = []recordCodec{
 	flagRecord(0xf5, func(s *Spec) *bool { return &s.ProxyProtocol }),
 	flagRecord(0xf6, func(s *Spec) *bool { return &s.Update.StopFirst }),
 	{0xf7, encodeOutdatedWrites, decodeOutdatedWrite},
+	numberRecord(0xf8, func(s *Spec) *uint8 { return &s.Recreation }),
+	textRecord(0xf9, func(s *Spec) *string { return &s.FilesOf }),
 }
 
 func codecOf(kind byte) *recordCodec {

@@ -5,6 +5,8 @@ package workload
 type State struct {
 	// Generation is incremented to replace the instances, as by `colloid restart`.
 	Generation uint8
+	// Recreation is incremented to replace the containers together with their writable layers, as by `colloid down`.
+	Recreation uint8
 	// Incarnation tells a workload from a deleted one with the same name.
 	Incarnation uint16
 	Stop
@@ -17,6 +19,9 @@ type State struct {
 	// Client is set by `colloid run`: the ClientDigest of a token. The job starts when a client presents that token,
 	// and then has the client's standard streams instead of a log.
 	Client string
+	// FilesOf is set, besides Client, by `colloid cp`: the key of the service whose mounts the job has. The job runs only the
+	// copy that a grant for that service describes.
+	FilesOf string
 	// Run is set by meshd in place of Schedule: the run of this instance, in minutes since 1970.
 	Run uint32
 }

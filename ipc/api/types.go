@@ -183,6 +183,8 @@ type WorkloadStatus struct {
 	Desired   string         `json:"wanted,omitempty"`  // the applied digest, while rolled back
 	Good      bool           `json:"good,omitempty"`    // this version was ready everywhere
 	Stopped   bool           `json:"stopped,omitempty"` // by `colloid stop`
+	// WasGood is set if this version has been good, even if it has been restarted since. A rollback is then no remedy for it.
+	WasGood bool `json:"was_good,omitempty"`
 	// Release is the number of its project's latest release, whatever its outcome.
 	Release uint32 `json:"release,omitempty"`
 	// Restoring is set while a restore of its project keeps it from running.
@@ -217,6 +219,8 @@ type InstanceInfo struct {
 	BoundTo []string `json:"bound_to,omitempty"`
 	// Fetch is set while its image or module is being fetched.
 	Fetch Fetch `json:"fetch,omitzero"`
+	// Started is when its process last started. It is not set while the instance is being launched, or if that has failed.
+	Started time.Time `json:"started,omitzero"`
 	// Deadline is when its rollout fails unless it is ready. It is set while a new instance fails its health check.
 	Deadline time.Time `json:"deadline,omitzero"`
 }

@@ -59,6 +59,7 @@ type Request struct {
 	Previous    bool     `json:"previous,omitempty"`    // logs: read the last removed instance of Key
 	User        string   `json:"user,omitempty"`        // exec: USER[:GROUP]
 	Environment []string `json:"environment,omitempty"` // exec: additional NAME=VALUE
+	Directory   string   `json:"directory,omitempty"`   // exec: the working directory
 }
 
 // Commands that runnerd implements itself, as the first of a Request's Arguments. They need the grant of an exec, with
@@ -68,7 +69,15 @@ const (
 	CommandRestart = "colloid:restart"
 	// CommandConnect joins the standard streams to a TCP port, its only argument, on the instance's loopback address.
 	CommandConnect = "colloid:connect"
+	// CommandSignal sends a signal to the instance's main process. Its only argument is a key of Signals.
+	CommandSignal = "colloid:signal"
 )
+
+// Signals has Linux's numbers for the signals of CommandSignal. KILL, TERM and STOP are missing, because they would act on the
+// container's monitor, which cannot pass them on as they are.
+var Signals = map[string]int{
+	"HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "USR1": 10, "USR2": 12, "ALRM": 14, "CONT": 18, "TSTP": 20, "TTIN": 21, "TTOU": 22, "WINCH": 28,
+}
 
 // Encode validates r and returns the payload of a KindRequest frame.
 func (r *Request) Encode() ([]byte, error) {

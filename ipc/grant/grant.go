@@ -48,7 +48,7 @@ type Grant struct {
 // Command is the request that a grant permits: an exec or, if Path is set, a copy.
 type Command struct {
 	Arguments, Environment []string
-	User                   string
+	User, Directory        string
 	Terminal, Input        bool // exec only
 	Path                   string
 	Into                   bool // the copy writes to the instance
@@ -56,8 +56,8 @@ type Command struct {
 
 // Digest returns a SHA-256 hash of an unambiguous encoding of c.
 func (c Command) Digest() [sha256.Size]byte {
-	return sha256.Sum256(fmt.Appendf(nil, "%+q %+q %+q %t %t %+q %t",
-		c.Arguments, c.Environment, c.User, c.Terminal, c.Input && c.Path == "", c.Path, c.Into))
+	return sha256.Sum256(fmt.Appendf(nil, "%+q %+q %+q %t %t %+q %t %+q",
+		c.Arguments, c.Environment, c.User, c.Terminal, c.Input && c.Path == "", c.Path, c.Into, c.Directory))
 }
 
 // KeyID returns the first eight bytes of key.

@@ -1697,8 +1697,9 @@ type Exec struct {
 	Columns       uint32                 `protobuf:"varint,4,opt,name=columns,proto3" json:"columns,omitempty"`
 	User          string                 `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"` // containers only
 	Environment   []string               `protobuf:"bytes,8,rep,name=environment,proto3" json:"environment,omitempty"`
-	Grant         []byte                 `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`  // one-time permission
-	Input         bool                   `protobuf:"varint,6,opt,name=input,proto3" json:"input,omitempty"` // the program's input stays open until the frame that ends it
+	Directory     string                 `protobuf:"bytes,9,opt,name=directory,proto3" json:"directory,omitempty"` // containers only
+	Grant         []byte                 `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`         // one-time permission
+	Input         bool                   `protobuf:"varint,6,opt,name=input,proto3" json:"input,omitempty"`        // the program's input stays open until the frame that ends it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1773,6 +1774,13 @@ func (x *Exec) GetEnvironment() []string {
 		return x.Environment
 	}
 	return nil
+}
+
+func (x *Exec) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
 }
 
 func (x *Exec) GetGrant() []byte {
@@ -2837,27 +2845,28 @@ func (x *Range) GetBits() uint32 {
 }
 
 type Instance struct {
-	state             protoimpl.MessageState `protogen:"open.v1"`
-	Id                *InstanceID            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Key               string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	State             InstanceState          `protobuf:"varint,3,opt,name=state,proto3,enum=colloid.ipc.InstanceState" json:"state,omitempty"`
-	Pid               uint32                 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
-	StartTicks        uint64                 `protobuf:"varint,5,opt,name=start_ticks,json=startTicks,proto3" json:"start_ticks,omitempty"` // /proc/<pid>/stat field 22: with pid, the identity of the process
-	ExitCode          int32                  `protobuf:"zigzag32,6,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`     // of the last run; 128+n for signal n; -1 unknown
-	Restarts          uint32                 `protobuf:"varint,7,opt,name=restarts,proto3" json:"restarts,omitempty"`
-	Reason            string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"` // one line
-	Ports             []uint32               `protobuf:"varint,9,rep,packed,name=ports,proto3" json:"ports,omitempty"`
-	Spec              []byte                 `protobuf:"bytes,10,opt,name=spec,proto3" json:"spec,omitempty"`                                                        // included so that a restarted meshd can adopt it
-	Address           []byte                 `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`                                                  // 4 or 16 bytes: its own address in the pod network, empty = the cell's
-	OomKills          uint32                 `protobuf:"varint,12,opt,name=oom_kills,json=oomKills,proto3" json:"oom_kills,omitempty"`                               // since the instance exists
-	AddressIpv6       []byte                 `protobuf:"bytes,70,opt,name=address_ipv6,json=addressIpv6,proto3" json:"address_ipv6,omitempty"`                       // likewise: 16 bytes or empty
-	AwaitsData        bool                   `protobuf:"varint,240,opt,name=awaits_data,json=awaitsData,proto3" json:"awaits_data,omitempty"`                        // it cannot start until one of its volumes is filled or imported
-	NeedsEnvironment  bool                   `protobuf:"varint,40,opt,name=needs_environment,json=needsEnvironment,proto3" json:"needs_environment,omitempty"`       // it cannot be started again before a Start brings its environment
-	AwaitsWithdrawal  bool                   `protobuf:"varint,241,opt,name=awaits_withdrawal,json=awaitsWithdrawal,proto3" json:"awaits_withdrawal,omitempty"`      // the host is shutting down, and signals it once a Stop says that its clients know
-	ImageStartSeconds uint32                 `protobuf:"varint,242,opt,name=image_start_seconds,json=imageStartSeconds,proto3" json:"image_start_seconds,omitempty"` // how long the image's HEALTHCHECK, if that is in force, lets it take to start
-	Fetching          bool                   `protobuf:"varint,243,opt,name=fetching,proto3" json:"fetching,omitempty"`                                              // its launch has had to wait for its image, its volumes or its host
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Id                 *InstanceID            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Key                string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	State              InstanceState          `protobuf:"varint,3,opt,name=state,proto3,enum=colloid.ipc.InstanceState" json:"state,omitempty"`
+	Pid                uint32                 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
+	StartTicks         uint64                 `protobuf:"varint,5,opt,name=start_ticks,json=startTicks,proto3" json:"start_ticks,omitempty"` // /proc/<pid>/stat field 22: with pid, the identity of the process
+	ExitCode           int32                  `protobuf:"zigzag32,6,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`     // of the last run; 128+n for signal n; -1 unknown
+	Restarts           uint32                 `protobuf:"varint,7,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	Reason             string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"` // one line
+	Ports              []uint32               `protobuf:"varint,9,rep,packed,name=ports,proto3" json:"ports,omitempty"`
+	Spec               []byte                 `protobuf:"bytes,10,opt,name=spec,proto3" json:"spec,omitempty"`                                                           // included so that a restarted meshd can adopt it
+	Address            []byte                 `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`                                                     // 4 or 16 bytes: its own address in the pod network, empty = the cell's
+	OomKills           uint32                 `protobuf:"varint,12,opt,name=oom_kills,json=oomKills,proto3" json:"oom_kills,omitempty"`                                  // since the instance exists
+	AddressIpv6        []byte                 `protobuf:"bytes,70,opt,name=address_ipv6,json=addressIpv6,proto3" json:"address_ipv6,omitempty"`                          // likewise: 16 bytes or empty
+	AwaitsData         bool                   `protobuf:"varint,240,opt,name=awaits_data,json=awaitsData,proto3" json:"awaits_data,omitempty"`                           // it cannot start until one of its volumes is filled or imported
+	NeedsEnvironment   bool                   `protobuf:"varint,40,opt,name=needs_environment,json=needsEnvironment,proto3" json:"needs_environment,omitempty"`          // it cannot be started again before a Start brings its environment
+	AwaitsWithdrawal   bool                   `protobuf:"varint,241,opt,name=awaits_withdrawal,json=awaitsWithdrawal,proto3" json:"awaits_withdrawal,omitempty"`         // the host is shutting down, and signals it once a Stop says that its clients know
+	ImageStartSeconds  uint32                 `protobuf:"varint,242,opt,name=image_start_seconds,json=imageStartSeconds,proto3" json:"image_start_seconds,omitempty"`    // how long the image's HEALTHCHECK, if that is in force, lets it take to start
+	Fetching           bool                   `protobuf:"varint,243,opt,name=fetching,proto3" json:"fetching,omitempty"`                                                 // its launch has had to wait for its image, its volumes or its host
+	StartedUnixSeconds uint64                 `protobuf:"varint,244,opt,name=started_unix_seconds,json=startedUnixSeconds,proto3" json:"started_unix_seconds,omitempty"` // of the present or last run; 0 while it is being launched, and if that has failed
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Instance) Reset() {
@@ -3014,6 +3023,13 @@ func (x *Instance) GetFetching() bool {
 		return x.Fetching
 	}
 	return false
+}
+
+func (x *Instance) GetStartedUnixSeconds() uint64 {
+	if x != nil {
+		return x.StartedUnixSeconds
+	}
+	return 0
 }
 
 // Listing closes the list that follows Hello or List: instances not named do not exist.
@@ -3228,14 +3244,15 @@ const file_runner_proto_rawDesc = "" +
 	"\x06follow\x18\x03 \x01(\bR\x06follow\x12\x1f\n" +
 	"\vprevious_of\x18\x04 \x01(\tR\n" +
 	"previousOf\x12\x18\n" +
-	"\ahistory\x18\x05 \x01(\bR\ahistory\"\xd0\x01\n" +
+	"\ahistory\x18\x05 \x01(\bR\ahistory\"\xee\x01\n" +
 	"\x04Exec\x12\x1c\n" +
 	"\targuments\x18\x01 \x03(\tR\targuments\x12\x1a\n" +
 	"\bterminal\x18\x02 \x01(\bR\bterminal\x12\x12\n" +
 	"\x04rows\x18\x03 \x01(\rR\x04rows\x12\x18\n" +
 	"\acolumns\x18\x04 \x01(\rR\acolumns\x12\x12\n" +
 	"\x04user\x18\a \x01(\tR\x04user\x12 \n" +
-	"\venvironment\x18\b \x03(\tR\venvironment\x12\x14\n" +
+	"\venvironment\x18\b \x03(\tR\venvironment\x12\x1c\n" +
+	"\tdirectory\x18\t \x01(\tR\tdirectory\x12\x14\n" +
 	"\x05grant\x18\x05 \x01(\fR\x05grant\x12\x14\n" +
 	"\x05input\x18\x06 \x01(\bR\x05input\"D\n" +
 	"\x04Copy\x12\x12\n" +
@@ -3316,7 +3333,7 @@ const file_runner_proto_rawDesc = "" +
 	"generation\"5\n" +
 	"\x05Range\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xca\x04\n" +
+	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xfd\x04\n" +
 	"\bInstance\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x120\n" +
@@ -3338,7 +3355,8 @@ const file_runner_proto_rawDesc = "" +
 	"\x11needs_environment\x18( \x01(\bR\x10needsEnvironment\x12,\n" +
 	"\x11awaits_withdrawal\x18\xf1\x01 \x01(\bR\x10awaitsWithdrawal\x12/\n" +
 	"\x13image_start_seconds\x18\xf2\x01 \x01(\rR\x11imageStartSeconds\x12\x1b\n" +
-	"\bfetching\x18\xf3\x01 \x01(\bR\bfetching\"\x1f\n" +
+	"\bfetching\x18\xf3\x01 \x01(\bR\bfetching\x121\n" +
+	"\x14started_unix_seconds\x18\xf4\x01 \x01(\x04R\x12startedUnixSeconds\"\x1f\n" +
 	"\aListing\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"7\n" +
 	"\rStartFragment\x12\x12\n" +

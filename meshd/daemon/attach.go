@@ -219,7 +219,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	case wire.StreamExec:
 		command.What = &runnerpb.Attach_Exec{Exec: &runnerpb.Exec{
 			Arguments: r.Arguments, Terminal: r.Terminal, Input: r.Input, Rows: uint32(r.Rows),
-			Columns: uint32(r.Columns), User: r.User, Environment: r.Environment, Grant: t.stream.Grant(),
+			Columns: uint32(r.Columns), User: r.User, Environment: r.Environment, Directory: r.Directory, Grant: t.stream.Grant(),
 		}}
 	case wire.StreamCopy:
 		command.What = &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{

@@ -24,10 +24,16 @@ const (
 	exitsMin = 2
 )
 
-// hasBeenGood reports whether a spec is that of the last good revision, or differs from it only by `colloid restart`.
+// hasBeenGood reports whether a spec is that of the last good revision, or differs from it only by `colloid restart` or `down`.
 func (v *views) hasBeenGood(view *workloadView, spec *workload.Spec) bool {
 	good, exists := v.rollout(view).revisions[schema.RolloutGood]
-	return exists && good.spec.RestoreID == spec.RestoreID && good.spec.LayerDigest() == spec.LayerDigest()
+	if !exists || good.spec.RestoreID != spec.RestoreID {
+		return false
+	}
+
+	original := *spec
+	original.Recreation = good.spec.Recreation
+	return good.spec.LayerDigest() == original.LayerDigest()
 }
 
 // keepsExiting reports whether an instance is between two attempts, for a reason that another host may not have. Its

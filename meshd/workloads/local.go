@@ -278,6 +278,7 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 		view.endLostRun(record)
 		decide.Vanish(record)
 		record.Ports, record.Pod, record.Fetching, record.Restarts = nil, netip.Addr{}, false, 0
+		record.Started = 0
 		if !record.Finished {
 			record.Reason = ""
 		}
@@ -366,6 +367,7 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 	decide.Observe(record, state)
 	record.Holds = schema.ResourcesOf(l.spec).On(flags)
 	record.Restarts = uint16(min(actual.Restarts, math.MaxUint16))
+	record.Started = actual.Started
 	if state != schema.EndpointStopping {
 		record.ExitCode = actual.ExitCode
 	}

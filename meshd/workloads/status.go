@@ -111,7 +111,10 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 	status := api.WorkloadStatus{Key: view.key, Digest: hex64(view.digest), Instances: r.instancesOf(view)}
 	if view.spec != nil {
 		status.Runtime = runtimeName(view.spec.Runtime)
-		status.Image, status.Project = view.spec.Image, view.spec.Project
+		status.Image = view.spec.Image
+		if view.spec.Client == "" { // a one-off job names a project only to use its host paths
+			status.Project = view.spec.Project
+		}
 		status.EveryCell = view.spec.EveryCell
 
 		// The plan of a frozen workload counts the replicas that it keeps, and not those that the operator asked for.
@@ -212,6 +215,7 @@ func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadVie
 		status.Desired = hex64(view.wantedDigest)
 	}
 	status.Good = r.rollouts.isGood(view)
+	status.WasGood = view.wanted != nil && r.views.hasBeenGood(view, view.wanted)
 }
 
 // isTentative reports whether a replica may still return from the desired revision to the previous one.
@@ -434,6 +438,10 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 		Cell: cell.String(), Slot: int(instance.Slot), State: api.InstanceState(instance.State.String()), Ports: instance.Ports,
 		Restarts: int(instance.Restarts), Stops: int(instance.Stops), Digest: hex64(instance.Digest), Reason: instance.Reason,
 		Placed: view.placed(cell, instance.Slot), Fetch: api.Fetch(instance.Fetch),
+	}
+
+	if instance.Started != 0 {
+		info.Started = time.Unix(int64(instance.Started), 0).UTC()
 	}
 
 	// JSON cannot hold every time that a peer may send.

@@ -41,7 +41,7 @@ type Host interface {
 	Running() []Instance
 	// WaitingJob returns an instance that is a job of "colloid run" and has yet to start, or nil.
 	WaitingJob(backend.InstanceID) WaitingJob
-	// PermitExec checks a running instance against the current host policy. It returns the job in which a command would run, and
+	// PermitExec checks a running or waiting instance against the current host policy. It returns the job in which a command would run, and
 	// the policy that says who may sign a grant.
 	PermitExec(backend.InstanceID) (*backend.Job, *policy.Policy, error)
 	// Restart stops a running instance, so that its restart policy starts it again.
@@ -109,20 +109,20 @@ func (s *Server) Attach(from *Session, id backend.InstanceID, m *runnerpb.Attach
 // attachProcess serves the attachments that need an instance's process.
 func (s *Server) attachProcess(from *Session, i Instance, m *runnerpb.Attach) {
 	exec, files := m.GetExec(), m.GetCopy()
-	if exec != nil {
-		if job := s.host.WaitingJob(i.ID); job != nil {
-			s.attachJob(from, m.Channel, i, job, requestOf(exec))
-			return
-		}
-	}
+	job := s.host.WaitingJob(i.ID)
+	onlyCopies := job != nil && i.Spec.FilesOf != ""
 
 	switch {
+	case onlyCopies && files != nil:
+		s.attachExec(from, m.Channel, i, files.Grant, copyRequestOf(files))
+	case job != nil && exec != nil && !onlyCopies:
+		s.attachJob(from, m.Channel, i, job, requestOf(exec))
 	case !i.IsRunning:
 		from.Reply(m.Channel, fmt.Errorf("the instance is not running: it is %s", i.State))
 	case exec != nil:
 		s.attachExec(from, m.Channel, i, exec.Grant, requestOf(exec))
 	case files != nil:
-		s.attachExec(from, m.Channel, i, files.Grant, &execRequest{copy: true, path: files.Path, into: files.Into, input: files.Into})
+		s.attachExec(from, m.Channel, i, files.Grant, copyRequestOf(files))
 	case m.GetInvoke() != nil && i.Spec.Runtime == workload.RuntimeWasm:
 		from.Pass(m.Channel, func() (*os.File, error) { return module.Connect(i.Directory) })
 	default:

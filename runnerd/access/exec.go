@@ -25,6 +25,7 @@ import (
 type execRequest struct {
 	arguments     []string
 	user          string
+	directory     string
 	environment   []string
 	terminal      bool
 	input         bool
@@ -37,9 +38,13 @@ type execRequest struct {
 
 func requestOf(x *runnerpb.Exec) *execRequest {
 	return &execRequest{
-		arguments: x.Arguments, user: x.User, environment: x.Environment,
+		arguments: x.Arguments, user: x.User, environment: x.Environment, directory: x.Directory,
 		terminal: x.Terminal, input: x.Input, rows: uint16(x.Rows), columns: uint16(x.Columns),
 	}
+}
+
+func copyRequestOf(c *runnerpb.Copy) *execRequest {
+	return &execRequest{copy: true, path: c.Path, into: c.Into, input: c.Into}
 }
 
 func (r *execRequest) String() string {
@@ -65,7 +70,7 @@ func (r *execRequest) is(command string) bool {
 
 func (r *execRequest) validate() error {
 	size := 0
-	for _, word := range slices.Concat(r.arguments, r.environment, []string{r.user}) {
+	for _, word := range slices.Concat(r.arguments, r.environment, []string{r.user, r.directory}) {
 		size += len(word)
 		if strings.ContainsRune(word, 0) {
 			return errors.New("an argument contains a zero byte")
@@ -78,6 +83,8 @@ func (r *execRequest) validate() error {
 		return fmt.Errorf("path of %d bytes, expected 1 to %d without zero bytes", len(r.path), attach.PathMax)
 	case !r.copy && (len(r.arguments) == 0 || r.arguments[0] == ""):
 		return errors.New("no command was given")
+	case r.is(attach.CommandSignal) && (len(r.arguments) != 2 || attach.Signals[r.arguments[1]] == 0):
+		return errors.New("that signal cannot be sent")
 	case len(r.arguments) > attach.ArgumentsMax || size > attach.ArgumentsSizeMax:
 		return fmt.Errorf("%d arguments totalling %d bytes, expected at most %d and %d", len(r.arguments), size,
 			attach.ArgumentsMax, attach.ArgumentsSizeMax)
@@ -86,9 +93,12 @@ func (r *execRequest) validate() error {
 	return nil
 }
 
+// subject returns the key of the workload whose grants and exec policy apply to an instance.
+func (i Instance) subject() string { return cmp.Or(i.Spec.FilesOf, i.Key) }
+
 // attachExec verifies an operator's grant and starts a command with the instance's user, cgroup and namespaces.
 func (s *Server) attachExec(from *Session, channel uint64, i Instance, grant []byte, r *execRequest) {
-	what := fmt.Sprintf("%s in %s %.100q", r, i.ID, i.Key)
+	what := fmt.Sprintf("%s in %s %.100q", r, i.ID, i.subject())
 	job, operator, err := s.permitExec(i, grant, r)
 	if err != nil {
 		s.process.Audit.Denied(from.Source(), what, err.Error())
@@ -103,6 +113,9 @@ func (s *Server) attachExec(from *Session, channel uint64, i Instance, grant []b
 	from.Pass(channel, func() (*os.File, error) {
 		var ours, theirs *os.File
 		err := s.awaitGrant(i)
+		if err == nil && r.is(attach.CommandSignal) {
+			err = i.Process.Signal(unix.Signal(attach.Signals[r.arguments[1]]))
+		}
 		if err == nil {
 			ours, theirs, err = socketPair()
 		}
@@ -143,7 +156,7 @@ func (s *Server) awaitGrant(i Instance) error {
 
 	var now Instance
 	s.host.Do(func() { now, _ = s.host.Instance(i.ID) })
-	if !now.IsRunning || now.Process != i.Process {
+	if now.IsRunning != i.IsRunning || now.Process != i.Process {
 		return errors.New("the instance is not running")
 	}
 
@@ -160,6 +173,10 @@ func (s *Server) permitExec(i Instance, grant []byte, r *execRequest) (*backend.
 		return nil, "", errors.New("its restart policy is never: restart the whole workload instead")
 	case r.user != "" && i.Spec.Runtime != workload.RuntimeOCI:
 		return nil, "", errors.New("--user works only in containers; host policy fixes the user of a process")
+	case r.directory != "" && i.Spec.Runtime != workload.RuntimeOCI:
+		return nil, "", errors.New("--workdir works only in containers")
+	case i.Spec.FilesOf != "" && i.IsRunning:
+		return nil, "", errors.New("the container serves one copy, and nothing else")
 	case s.execs >= execsMax:
 		return nil, "", fmt.Errorf("%d exec sessions are already open on this host: close one", execsMax)
 	}
@@ -173,7 +190,7 @@ func (s *Server) permitExec(i Instance, grant []byte, r *execRequest) (*backend.
 		return nil, "", err
 	}
 
-	operator, err := s.grants.use(grant, i.Key, r.digest(), signers, time.Now())
+	operator, err := s.grants.use(grant, i.subject(), r.digest(), signers, time.Now())
 	if err != nil {
 		return nil, "", err
 	}
@@ -204,6 +221,7 @@ func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) 
 		config.Environment = sandbox.MergeVariables(defaults, config.Environment, r.environment)
 		if config.Sandbox != nil {
 			config.Sandbox.User = r.user
+			config.Sandbox.WorkingDirectory = r.directory
 		}
 
 		return config, binary, nil
@@ -211,15 +229,24 @@ func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) 
 
 	// The shim binary implements copy and connect, so that they need no tool in the image.
 	if job.Spec.Runtime == workload.RuntimeOCI {
-		arguments := r.shimArguments("/")
-		arguments[0] = "/proc/self/exe" // resolved by the monitor, which runs the shim binary
-		return job.Backend.Exec(job, arguments)
+		config, binary, err := job.Backend.Exec(job, r.containerArguments())
+		if err == nil && r.copy && job.Spec.Container.RootManagesFiles() {
+			config.Sandbox.User = "0:0"
+		}
+		return config, binary, err
 	}
 
 	binary, err := shim.OpenProgram()
 	job.Config.Identity, job.Config.UID, job.Config.GID = backend.CanSwitchUser(), job.Permit.User.UID, job.Permit.User.GID
 	job.Config.Arguments = r.shimArguments(".") // the process starts in the scratch directory
 	return &job.Config, binary, err
+}
+
+// containerArguments is like shimArguments, for a container.
+func (r *execRequest) containerArguments() []string {
+	arguments := r.shimArguments("/")
+	arguments[0] = "/proc/self/exe" // resolved by a process that runs the shim binary
+	return arguments
 }
 
 // shimArguments returns the command line of the shim's program for the request. A copy is confined to root.
@@ -234,9 +261,9 @@ func (r *execRequest) shimArguments(root string) []string {
 func (s *Server) execute(job *backend.Job, r *execRequest, connection *os.File) string {
 	defer connection.Close()
 
-	if r.is(attach.CommandRestart) { // attachExec has begun the restart
+	if r.is(attach.CommandRestart) || r.is(attach.CommandSignal) { // attachExec has done the work
 		(&execution{connection: connection, frames: attach.NewWriter(connection)}).sendExit(attach.Exit{})
-		return "restarting"
+		return "done"
 	}
 
 	e := &execution{connection: connection, frames: attach.NewWriter(connection), gone: make(chan struct{}), quit: s.quit,
@@ -245,8 +272,15 @@ func (s *Server) execute(job *backend.Job, r *execRequest, connection *os.File) 
 		e.queue = newInputQueue()
 	}
 
+	var err error
+	if job.Spec.FilesOf != "" {
+		err = s.startCopyJob(e, job.ID, r)
+	} else {
+		err = e.start(job, r)
+	}
+
 	var exit attach.Exit
-	if err := e.start(job, r); err != nil {
+	if err != nil {
 		exit = attach.Exit{Code: codeNotFound, Reason: backend.Shorten(err.Error())}
 		if job.Spec.Runtime == workload.RuntimeOCI {
 			exit.Code = codeNotInvoked

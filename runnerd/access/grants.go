@@ -74,7 +74,7 @@ func (g *grants) forget(now time.Time) {
 func (r *execRequest) digest() [32]byte {
 	return grant.Command{
 		Arguments: r.arguments, Environment: r.environment, User: r.user, Terminal: r.terminal, Input: r.input,
-		Path: r.path, Into: r.into,
+		Path: r.path, Into: r.into, Directory: r.directory,
 	}.Digest()
 }
 

@@ -1,12 +1,14 @@
 package access
 
 import (
+	"cmp"
 	"crypto/subtle"
 	"errors"
 	"os"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
+	"colloid.net/runnerd/backend"
 )
 
 // WaitingJob is a job of "colloid run", which starts only once that command has attached.
@@ -14,8 +16,8 @@ type WaitingJob interface {
 	Command
 	// IsAttached reports whether Attach has been called.
 	IsAttached() bool
-	// Attach lets the job start with these standard streams, and takes ownership of them.
-	Attach(standard []*os.File)
+	// Attach lets the job start with these standard streams, and takes ownership of them. A program replaces that of its spec.
+	Attach(standard []*os.File, program []string)
 }
 
 // attachJob serves the exec request with which "colloid run" attaches to its job. The only argument is the token.
@@ -57,7 +59,7 @@ func (s *Server) attachJob(from *Session, channel uint64, i Instance, job Waitin
 	}
 
 	e.frames = attach.NewWriter(e.connection)
-	job.Attach(standard[:])
+	job.Attach(standard[:], nil)
 	s.execs++
 
 	go func() {
@@ -67,4 +69,27 @@ func (s *Server) attachJob(from *Session, channel uint64, i Instance, job Waitin
 	}()
 
 	from.Pass(channel, func() (*os.File, error) { return theirs, nil })
+}
+
+// startCopyJob starts the job of "colloid cp", which has the mounts of a service that does not run. The copy is its only process.
+func (s *Server) startCopyJob(e *execution, id backend.InstanceID, r *execRequest) error {
+	var standard [3]*os.File
+	err := e.openStreams(r, &standard)
+	if err == nil {
+		s.host.Do(func() {
+			if job := s.host.WaitingJob(id); job != nil && !job.IsAttached() {
+				job.Attach(standard[:], r.containerArguments())
+				e.inside = job
+			}
+		})
+	}
+	if e.inside != nil {
+		return nil
+	}
+
+	e.close()
+	for _, file := range standard {
+		file.Close()
+	}
+	return cmp.Or(err, errors.New("the container for this copy has been stopped, or is in use"))
 }

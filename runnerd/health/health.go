@@ -111,6 +111,8 @@ func (c *Check) Run(ctx context.Context) {
 	interval := duration(c.Spec.Health.IntervalMillisecond, DefaultInterval)
 	failuresMax := cmp.Or(int(c.Spec.Health.FailuresMax), DefaultFailures)
 
+	c.awaitListener(ctx, min(interval, firstCheckDelayMax))
+
 	ready, failures := c.Ready, 0
 	if ready {
 		c.Changed(true, "")
@@ -167,6 +169,9 @@ var epoch = time.Now()
 // probeUnpaused returns the result of the first probe that does not fail because of a pause. Asking for a pause costs more than a routine
 // probe, which a pause does not hold up, so such a probe comes first.
 func (c *Check) probeUnpaused(ctx context.Context, probe probe, timeout time.Duration, isRoutine bool) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
 	if c.Paused == nil {
 		return probe(ctx, timeout)
 	}

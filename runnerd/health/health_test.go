@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/runnerd/procfs"
 )
 
 type result struct {
@@ -217,4 +219,33 @@ func TestAProbeThatFailsDuringAPauseDoesNotCount(t *testing.T) {
 	if len(results) > 0 {
 		t.Fatalf("the readiness has changed: %+v", <-results)
 	}
+}
+
+func TestFirstCheckOfAComposeServiceAwaitsAListener(t *testing.T) {
+	server(t, new(atomic.Pointer[string]))
+	if _, err := procfs.Listeners(0); err != nil {
+		t.Skip("this kernel does not list sockets:", err)
+	}
+
+	// The service has no process, and so no socket, until the check has looked once.
+	var looks atomic.Int32
+	c := Check{Spec: &workload.Spec{DockerCompatible: true, Health: workload.Health{Kind: workload.HealthExec, IntervalMillisecond: 30000}}}
+	c.Sockets.Processes = func() []int {
+		if looks.Add(1) == 1 {
+			return nil
+		}
+		return []int{os.Getpid()}
+	}
+	c.Execute = func(time.Duration) (int, error) {
+		if looks.Load() < 2 {
+			t.Error("the check ran before the service listened")
+		}
+		return 0, nil
+	}
+	next(t, run(t, c))
+
+	// A service that never listens is checked after one interval.
+	c.Spec = &workload.Spec{DockerCompatible: true, Health: workload.Health{Kind: workload.HealthExec, IntervalMillisecond: 200}}
+	c.Sockets.Processes = func() []int { return nil }
+	next(t, run(t, c))
 }

@@ -15,7 +15,7 @@ import (
 type Sockets struct {
 	// Namespace is a process in the instance's own network namespace, or 0 if the instance shares the host's.
 	Namespace int
-	// Processes lists the instance's processes. It is needed only in the host's namespace.
+	// Processes lists the instance's processes.
 	Processes func() []int
 }
 
@@ -131,4 +131,29 @@ func (l *listening) owns(inode uint32) bool {
 
 	l.owned = append(l.owned, inode)
 	return true
+}
+
+// firstCheckDelayMax is the longest time for which a Compose service's first check waits for a listening socket.
+const firstCheckDelayMax = 10 * time.Second
+
+// awaitListener delays the first command of a Compose service's check until the service listens on a port, or for limit. Docker
+// waits a whole interval, and images rely on that: RabbitMQ's check would create the server's cookie, with the wrong owner.
+func (c *Check) awaitListener(ctx context.Context, limit time.Duration) {
+	if c.Ready || !c.Spec.DockerCompatible || c.Spec.Health.Kind != workload.HealthExec {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+
+	// Even the container's own namespace may have a socket of runnerd's.
+	isOwn := func(s procfs.Listener) bool {
+		return slices.ContainsFunc(c.Sockets.Processes(), func(pid int) bool { return procfs.MayHoldSocket(pid, s.Inode) })
+	}
+	for sleep(ctx, FirstInterval) {
+		listeners, _ := procfs.Listeners(c.Sockets.Namespace) // without them, the limit applies
+		if slices.ContainsFunc(listeners, isOwn) {
+			return
+		}
+	}
 }

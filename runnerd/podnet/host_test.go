@@ -495,3 +495,15 @@ func TestMeshPortIsBlocked(t *testing.T) {
 	s.want(a.Namespace, "udp", other, netip.Addr{})
 	s.refused(a.Namespace, "udp", mesh)
 }
+
+// An ICMP error would end the attempt only after a second, but a reset does so at once.
+func TestIPv6WithoutAnUplinkIsRefused(t *testing.T) {
+	s := newStage(t)
+	a := s.prepare("a")
+	s.shell("", "ip -6 route flush default")
+
+	_, err := s.askFor(time.Minute, a.Namespace, "tcp", netip.MustParseAddrPort("[2001:db8:dead::1]:80"))
+	if !errors.Is(err, unix.ECONNREFUSED) {
+		t.Errorf("got %v, want a reset", err)
+	}
+}

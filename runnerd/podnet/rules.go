@@ -246,6 +246,11 @@ func (r *rules) refuseUnserved(name string, hook *nftables.ChainHook) {
 
 // forwarding admits to containers only published ports and the cluster network, whose isolation bpfd enforces.
 func (r *rules) forwarding() {
+	// Containers have an IPv6 route even if the host has no uplink. The kernel's own ICMP error arrives while connect(2) still
+	// has the socket locked, and so ends the attempt only at the next SYN, a second later.
+	unroutable := r.Chain(r.inet, "unroutable", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, afterDNAT)
+	r.Rule(unroutable, r.from, nft.From(r.ipv6), nft.Not(nft.Established), nft.Unroutable, nft.Reset)
+
 	// The chain precedes other firewalls, so that bpfd can tell their drops from these.
 	c := r.Chain(r.inet, "forward", nftables.ChainTypeFilter, nftables.ChainHookForward, -10)
 	r.Rule(c, nft.Established, nft.Accept)

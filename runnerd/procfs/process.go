@@ -225,3 +225,9 @@ func MemoryMiB() uint32 {
 	}
 	return uint32(uint64(info.Totalram) * uint64(info.Unit) >> 20)
 }
+
+// StartTime returns when the process started, by the present setting of the wall clock.
+func (p Process) StartTime() time.Time {
+	const tick = 10 * time.Millisecond // USER_HZ is 100
+	return time.Now().Add(time.Duration(p.StartTicks)*tick - BootTime())
+}

@@ -33,6 +33,7 @@ type Inside struct {
 func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*Inside, error) {
 	if c.Sandbox != nil {
 		exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment, User: c.Sandbox.User, Terminal: terminal}
+		exec.Directory = c.Sandbox.WorkingDirectory
 		process, err := exec.Start(c.Directory, standard)
 		if err != nil {
 			return nil, err
@@ -159,8 +160,8 @@ func CopyArguments(into bool, root, path string) []string {
 // OpenProgram opens the shim binary.
 func OpenProgram() (*os.File, error) { return os.Open(program) }
 
-// CopyMain sends or receives an archive on standard output or input. It runs in the instance as the workload's user, so
-// it has only the workload's access.
+// CopyMain sends or receives an archive on standard output or input. It runs in the instance as one of its users, so
+// it reaches only the workload's files.
 func CopyMain(arguments []string) int {
 	signal.Ignore(unix.SIGINT, unix.SIGTERM, unix.SIGHUP, unix.SIGQUIT) // exit on EOF instead, after cleaning up
 	err := errors.New("expected three arguments: a direction (from or into), a root and a path")
@@ -210,6 +211,10 @@ func copyFiles(direction, rootPath, path string) error {
 		if info, err := root.Stat(name); strings.HasSuffix(asked, "/") && (err != nil || !info.IsDir()) {
 			return fmt.Errorf("%s is not a directory in the instance: omit the trailing slash to copy to a file", asked)
 		}
+		if isMountedFile(path) {
+			return overwrite(path)
+		}
+
 		result, err := tree.Receive(os.Stdin, root, name, tree.SenderDecides)
 		if text := result.Lost(); text != "" && err == nil {
 			fmt.Fprintln(os.Stderr, text) // shown to the operator
@@ -227,6 +232,28 @@ func copyFiles(direction, rootPath, path string) error {
 	}
 
 	return err
+}
+
+// isMountedFile reports whether a path is a single file that is a mount of its own, which no rename can replace.
+func isMountedFile(path string) bool {
+	var stat unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_TYPE, &stat)
+	return err == nil && stat.Mode&unix.S_IFMT == unix.S_IFREG && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+}
+
+// overwrite replaces the content of a file with the only file of the archive on standard input.
+func overwrite(path string) error {
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	result, err := tree.ReceiveInto(os.Stdin, file)
+	if err != nil {
+		return err
+	}
+	return os.Truncate(path, result.Bytes)
 }
 
 func trimRoot(name string) string {

@@ -42,7 +42,7 @@ type Difference struct {
 
 // Side is a system that runs projects.
 type Side struct {
-	// Environment holds PATH, SIDE, IMAGES, HOST_NAME and HOST_PATHS, and whatever the client needs.
+	// Environment holds PATH, COMPOSE, IMAGES, HOST_NAME and HOST_PATHS, and whatever the client needs.
 	Environment []string
 	// InNetwork calls a function in the network namespace of the host.
 	InNetwork func(func() error) error

@@ -25,7 +25,7 @@ func TestRecordingsMatchDocker(t *testing.T) {
 	}
 
 	docker := Side{
-		Environment: []string{"SIDE=docker", "IMAGES=", "HOST_PATHS=" + hostPaths, "HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin"},
+		Environment: []string{"COMPOSE=docker compose", "IMAGES=", "HOST_PATHS=" + hostPaths, "HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin"},
 		InNetwork:   engine.InNetwork,
 	}
 

@@ -31,7 +31,7 @@ func TestSameAsDocker(t *testing.T) {
 	n.check(err)
 
 	colloid := differential.Side{
-		Environment: append(l.command(t.Context(), "").Env, "SIDE=colloid", "IMAGES="+n.in(""),
+		Environment: append(l.command(t.Context(), "").Env, "COMPOSE=colloid", "IMAGES="+n.in(""),
 			"HOST_PATHS="+hostPaths, "HOST_NAME="+status.Cells[0].Hostname),
 		InNetwork: n.Cells[0].Do,
 	}

@@ -81,6 +81,7 @@ func (c consoleFixture) emptyPages() {
 	c.tab.visit("workloads/"+hostileMarkup, "not found")
 	c.tab.visit("cells", c.local.Name)
 	c.tab.visit("volumes", "No volumes")
+	c.tab.visit("backups", "Destinations")
 	c.tab.visit("network", "No virtual IPs")
 	c.tab.visit("ingress", "No routes")
 	c.tab.visit("events", "Events")

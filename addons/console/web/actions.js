@@ -66,7 +66,16 @@ function lifecycle(subject, workloads, name) {
 }
 
 export const forWorkload = w => [scale(w), restart(w), ...lifecycle(f.nameOf(w.key), [w], f.nameOf(w.key))];
-export const forProject = (name, workloads) => lifecycle(`project ${name}`, workloads, name);
+export const forProject = (name, workloads) => {
+  const running = workloads.filter(w => w.replicas > 0 && !w.key.startsWith('job.'));
+  return [...running.length ? [restartProject(name, running)] : [], ...lifecycle(`project ${name}`, workloads, name)];
+};
+
+const restartProject = (name, workloads) => ({
+  verb: 'Restart', subject: `project ${name}`, body: {name: 'restart', targets: workloads.map(w => w.key)},
+  text: 'Restarts the services with the same images and settings. Stopped services stay stopped, and jobs do not run again.',
+  consequences: () => ({lost: ['Open connections'], kept: keptVolumes(workloads)}),
+});
 
 const scale = w => ({
   verb: 'Scale', subject: f.nameOf(w.key), body: {name: 'scale', target: w.key},
@@ -77,7 +86,7 @@ const scale = w => ({
 });
 
 export const restart = w => ({
-  verb: 'Restart', subject: f.nameOf(w.key), body: {name: 'restart', target: w.key},
+  verb: 'Restart', subject: f.nameOf(w.key), body: {name: 'restart', targets: [w.key]},
   text: 'Replaces every instance in a rolling update, with the same image and settings. A job runs again.',
   consequences: () => ({lost: instanceLosses([w]), kept: keptVolumes([w])}),
 });
@@ -152,6 +161,10 @@ export const resolve = (conflict, index) => ({
   body: {name: 'resolve', target: conflict.key, take: index + 1, digest: conflict.digest},
   text: `Keeps the ${conflict.values[index].deleted ? 'deletion' : 'value'} from ${conflict.values[index].cell} ` +
     'and discards the other values.',
+  choiceAfterFailure: {
+    name: 'override', prompt: 'If the message below asks for --yes or --force',
+    options: {'': 'Change nothing', questions: 'Confirm (--yes)', refusals: 'Confirm, and override the refusal (--force)'},
+  },
   consequences: () => ({lost: conflict.values.filter((_, i) => i !== index).map(value => `The ${value.deleted ? 'deletion' : 'value'} from ${value.cell}`)}),
 });
 
@@ -257,6 +270,7 @@ export function confirm(action) {
       succeed(await post('actions', body));
     } catch (failure) {
       const error = `${describeFailure(failure)}\n${action.afterFailure ?? ''}`.trim();
+      action = {choice: action.choiceAfterFailure, ...action};
       if (dialog.open) draw({running: false, typed: '', error});
       else toast(`${title} failed`, error);
     }

@@ -2,6 +2,7 @@
 
 import {members} from './format.js';
 import {audit} from './pages/audit.js';
+import {backups} from './pages/backups.js';
 import {cell, cells} from './pages/cells.js';
 import {conflicts} from './pages/conflicts.js';
 import {deploy} from './pages/editor.js';
@@ -19,14 +20,15 @@ import {store} from './store.js';
 
 export const pages = [
   {name: 'projects', title: 'Projects', key: 'p', list: projects, detail: project, count: () => store.projects.length},
+  {name: 'cells', title: 'Hosts', key: 'c', list: cells, detail: cell, count: () => members().length},
+  {name: 'volumes', title: 'Volumes', key: 'v', list: volumes, detail: volume, count: s => s.volumes?.length},
+  {name: 'backups', title: 'Backups', key: 'b', list: backups},
+  {name: 'events', title: 'Events', key: 'e', list: events},
   {name: 'overview', title: 'Overview', key: 'o', list: overview},
   {name: 'workloads', title: 'Workloads', key: 'w', list: workloads, detail: workload, count: s => s.workloads.length},
   {name: 'deploy', title: 'Deploy', key: 'd', list: deploy},
-  {name: 'cells', title: 'Cells', key: 'c', list: cells, detail: cell, count: () => members().length},
-  {name: 'volumes', title: 'Volumes', key: 'v', list: volumes, detail: volume, count: s => s.volumes?.length},
   {name: 'network', title: 'Network', key: 'n', list: network},
   {name: 'ingress', title: 'Ingress', key: 'i', list: ingress},
-  {name: 'events', title: 'Events', key: 'e', list: events},
   {name: 'audit', title: 'Audit', key: 'a', list: audit, detail: audit},
   {name: 'conflicts', title: 'Conflicts', key: 'x', list: conflicts, count: () => store.conflicts.length, urgent: true},
 ];

@@ -49,6 +49,9 @@ var (
 	// ToHost matches packets to any address of the host.
 	ToHost = slices.Concat(Expr{&expr.Fib{Register: 1, FlagDADDR: true, ResultADDRTYPE: true}},
 		Equal(Uint32(unix.RTN_LOCAL)...))
+	// Unroutable matches IPv6 packets for which the host has no route.
+	Unroutable = slices.Concat(Expr{&expr.Fib{Register: 1, FlagDADDR: true, ResultADDRTYPE: true}},
+		Equal(Uint32(unix.RTN_UNREACHABLE)...))
 	// Service loads the protocol and destination port, in the form of ServiceKey.
 	Service = slices.Concat(Meta(expr.MetaKeyL4PROTO), Load(Transport, 9, 2, 2))
 )

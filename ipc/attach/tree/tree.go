@@ -1,5 +1,5 @@
 // Package tree packs and unpacks tar archives for colloid cp, trusting neither the archive nor the directory's owner.
-// It runs both on the operator's machine and in the instance, as the workload's user.
+// It runs both on the operator's machine and in the instance.
 //
 // All access is confined to an os.Root. Only regular files, directories and symlinks that stay inside the tree are
 // extracted; any other entry type is an error. Setuid, setgid and sticky bits are not preserved, and owners only on request.
@@ -96,6 +96,12 @@ func ReceiveNamed(from io.Reader, root *os.Root, name, top string, owners Owners
 	return r.receive(from)
 }
 
+// ReceiveContents extracts the entries below an archive's top directory into root.
+func ReceiveContents(from io.Reader, root *os.Root, owners Owners) (Result, error) {
+	r := &receiver{root: root, rename: ".", parent: ".", owners: owners}
+	return r.receive(from)
+}
+
 func (r *receiver) receive(from io.Reader) (Result, error) {
 	archive := tar.NewReader(from)
 	for {
@@ -154,6 +160,21 @@ func (r *receiver) setOwner(name string, header *tar.Header) {
 
 	isValid := func(id int) bool { return id >= 0 && id < math.MaxUint32 } // chown ignores the largest value
 	if !isValid(header.Uid) || !isValid(header.Gid) || r.root.Lchown(name, header.Uid, header.Gid) != nil {
+		r.result.Disowned++
+	}
+}
+
+// setFileOwner is like setOwner, for a file that is about to take the place of another. In an instance, root writes the files. A
+// replaced file therefore keeps its owner, or else the service might no longer be able to use it.
+func (r *receiver) setFileOwner(name, replaced string, header *tar.Header) {
+	old, err := r.root.Lstat(replaced)
+	if err != nil || r.owners != SenderDecides || r.keepsOwner(header) {
+		r.setOwner(name, header)
+		return
+	}
+
+	uid, gid := ownerOf(old)
+	if r.root.Lchown(name, uid, gid) != nil {
 		r.result.Disowned++
 	}
 }
@@ -324,7 +345,9 @@ func (r *receiver) link(header *tar.Header, name string) error {
 	return nil
 }
 
-func within(name, top string) bool { return name == top || strings.HasPrefix(name, top+"/") }
+func within(name, top string) bool {
+	return top == "." || name == top || strings.HasPrefix(name, top+"/")
+}
 
 // replaceable returns an error if the existing entry at name must not be replaced.
 func (r *receiver) replaceable(name string) error {
@@ -374,7 +397,7 @@ func (r *receiver) file(header *tar.Header, name string, mode fs.FileMode, conte
 
 	if err == nil {
 		_ = r.root.Chtimes(beside, header.ModTime, header.ModTime)
-		r.setOwner(beside, header)
+		r.setFileOwner(beside, name, header)
 		err = r.root.Rename(beside, name)
 	}
 

@@ -79,6 +79,7 @@ type EndpointInstance struct {
 	// These are for an operator who waits. Only optional dependencies read whether there is a Deadline.
 	Fetch    Fetch  // zero unless its image or module is being fetched
 	Deadline uint64 // when its rollout fails unless it is ready, in Unix seconds; 0 unless its health check fails
+	Started  uint32 // when its process last started, in Unix seconds; 0 during a launch, and after one that has failed
 }
 
 // Fetch is the progress of an image or module, in bytes.
@@ -127,6 +128,7 @@ const (
 	tagMorePorts = 6 // index of an instance, and the continuation of its lists
 	tagStops     = 7 // index of an instance, and its count of stops
 	tagWait      = 8 // index of an instance, its Fetch and its Deadline
+	tagStarted   = 9 // index of an instance, and its Started
 
 	endpointSingle tags = 1<<tagAddress | 1<<tagCell
 
@@ -175,9 +177,17 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 		}
 	}
 
+	var starts []byte // likewise
+	for i := range instances {
+		const size = 7 // tag, length, index and time
+		if at := instances[i].Started; at != 0 && len(dst)-start+len(counts)+len(starts)+size <= wire.ValueMax {
+			starts = appendTLV(starts, tagStarted, binary.BigEndian.AppendUint32([]byte{byte(i)}, at))
+		}
+	}
+
 	for i := range instances {
 		const overhead = 3 // tag, length and index
-		room := min(EndpointReasonMax, wire.ValueMax-(len(dst)-start)-len(counts)-overhead)
+		room := min(EndpointReasonMax, wire.ValueMax-(len(dst)-start)-len(counts)-len(starts)-overhead)
 		if reason := instances[i].Reason; reason != "" && room > 0 {
 			dst = appendTLV(dst, tagWhy, append([]byte{byte(i)}, Printable(reason, room)...))
 		}
@@ -195,11 +205,11 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 	dst = append(dst, counts...)
 	for n := range instances {
 		const overhead = 2 // tag and length
-		if len(dst)-start+overhead+waitSize <= wire.ValueMax {
+		if len(dst)-start+len(starts)+overhead+waitSize <= wire.ValueMax {
 			dst = instances[n].appendWait(dst, n)
 		}
 	}
-	return dst
+	return append(dst, starts...)
 }
 
 func (i *EndpointInstance) waitFields() [4]*uint64 {
@@ -291,6 +301,8 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 				return errTLV
 			}
 			e.Instances[field[0]].Stops = binary.BigEndian.Uint16(field[1:])
+		case tagStarted:
+			return e.addStart(field)
 		case tagWait:
 			return e.addWait(field)
 		case tagMorePorts:
@@ -307,6 +319,14 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 	}
 
 	return e, nil
+}
+
+func (e *CellEndpoint) addStart(field []byte) error {
+	if len(field) != 5 || int(field[0]) >= len(e.Instances) {
+		return errTLV
+	}
+	e.Instances[field[0]].Started = binary.BigEndian.Uint32(field[1:])
+	return nil
 }
 
 // answerable reports whether a is a valid endpoint address. Loopback is allowed for single-machine clusters.

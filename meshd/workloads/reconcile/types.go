@@ -52,6 +52,7 @@ type Actual struct {
 	StartTicks uint64 // process start time, which guards against PID reuse
 	ExitCode   int32  // exit code of the last run; -1 = unknown
 	Restarts   uint32
+	Started    uint32 // see schema.EndpointInstance
 	OOMKills   uint32 // number of OOM kills
 	Reason     string
 	Ports      []uint16 // host ports

@@ -46,6 +46,10 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 
 	switch {
 	case w.State == api.WorkloadStalled && h.InOutage && h.IsFirstDeploy:
+	case w.WasGood && (w.State == api.WorkloadStalled || w.State == api.WorkloadHeld):
+		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason,
+			"This version has worked before, so look for another cause with `"+cmdline.Format("colloid logs %s", name)+
+				"`. If a file in a volume is wrong, replace it with `colloid cp`. Then restart the service.")
 	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
 		hint := "Apply a version that works, or " + cmdline.RollbackAdvice(cmp.Or(w.Project, name), h.GoodRelease) + "."
 		if w.VolumeGroup != "" {

@@ -33,7 +33,7 @@ can 'a removed service keeps running' 'execute large true'
 up --remove-orphans
 can 'up with --remove-orphans' 'await "! execute large true"'
 
-scale db=2
+control scale db=2
 can 'scale' 'await "execute app wget -qO- http://commands-db-2"'
 
 write 2 'broken: {<<: *box, command: "false"}

@@ -82,6 +82,18 @@ an anonymous volume after stop and start:
   result: announced
   colloid: job service
   text: which `run` shares and `delete` keeps
+a VOLUME after down and up:
+  result: intended
+  colloid: service
+  text: &keptVolume "`down` deletes no data, so the next container finds the files in the `VOLUME`s of its image again"
+files after down and up:
+  result: intended
+  colloid: /tmp/starts:1 /owned/starts:7 /data/starts:2 /scratch/starts:1 /tmp/starts:1 /owned/starts:1
+  text: *keptVolume
+files after removing the last volume:
+  result: intended
+  colloid: /tmp/starts:1 /owned/starts:8 /scratch/starts:1
+  text: *keptVolume
 an anonymous volume after down and up:
   result: announced
   colloid: job service
@@ -138,7 +150,7 @@ a range of host ports for one port:
   text: "a host port cannot be picked from 8000-8010; choose one port"
 build:
   result: announced
-  text: "only `colloid apply --build` builds the image box"
+  text: "the image box is built by `colloid up`, `colloid build` or --build, but not by a plain `colloid apply`"
 labels and annotations:
   result: announced
   text: "has no effect: Colloid does not store labels"

@@ -1,5 +1,5 @@
-# The verbs of a project's script. It runs in an empty directory with the project's name. $SIDE is docker or colloid,
-# and $IMAGES is the prefix of the images' names. Standard output holds one line for each case.
+# The verbs of a project's script. It runs in an empty directory with the project's name. $COMPOSE is
+# "docker compose" or "colloid", and $IMAGES is the prefix of the images' names. Standard output holds one line for each case.
 set -u
 umask 022
 project=$(basename "$PWD")
@@ -29,37 +29,27 @@ compose() {
 	cat >>compose.yaml
 }
 
-# attempt SERVICE... starts those of the services whose dependencies allow it, and may return before they run.
-if [ "$SIDE" = docker ]; then
-	launch() { docker compose up --detach "$@" >&2; }
-	up() { launch "$@"; }
-	attempt() { docker compose create >&2; echo "$@" | xargs -n 1 -P 6 timeout 60 docker compose up --detach >&2; }
-	down() { docker compose --profile '*' down --remove-orphans >&2; }
-	control() { docker compose "$@" >&2; }
-	scale() { docker compose scale "$@" >&2; }
-	execute() { docker compose exec -T "$@"; }
-	run() { docker compose run --rm -T "$@"; }
-	interactive='docker compose run --rm'
-	logs() { docker compose logs --no-log-prefix "$1"; }
-	check() { docker compose config --quiet && echo accepted; }
-else
-	launch() { colloid apply "$@" >&2; }
-	up() { launch --wait --timeout 3m "$@"; }
-	attempt() { launch "$@"; }
-	down() { colloid delete -p "$project" >&2; }
-	control() { colloid "$1" --wait --timeout 3m "$project${2:+-$2}" >&2; }
-	scale() { colloid scale --wait "$project-$1" >&2; }
-	execute() { colloid exec -T "$project-$1/0" -- "${@:2}"; }
-	run() { colloid run --rm -T "$@"; }
-	interactive='colloid run --rm'
-	logs() { colloid logs "$project-$1/0"; }
-	check() {
-		if ! said=$(colloid convert -f compose.yaml 2>&1 >/dev/null); then
-			echo "refused: $(echo "$said" | sed -n 's/.*compose.yaml: [a-z]* [a-z]*: [^ ]* //p' | head -n 1)"
-		elif [[ $said == *warning:* ]]; then
-			echo "announced: $(echo "$said" | sed -n 's/^warning: [a-z]* [a-z]*: [^ ]* //p' | head -n 1)"
-		else
-			echo accepted
-		fi
-	}
-fi
+# These only abbreviate. Both programs get the same command lines.
+control() { $COMPOSE "$@" >&2; }
+up() { control up --detach "$@"; }
+down() { control --profile '*' down --remove-orphans; }
+execute() { $COMPOSE exec -T "$@"; }
+run() { $COMPOSE run --rm -T "$@"; }
+logs() { $COMPOSE logs --no-log-prefix "$1"; }
+
+# attempt SERVICE... starts those of the services whose dependencies allow it.
+attempt() {
+	control up --no-start
+	echo "$@" | xargs -n 1 -P 6 timeout 60 $COMPOSE up --detach >&2
+}
+
+# check prints whether the file is valid, with the reason for the first error or warning.
+check() {
+	if ! said=$($COMPOSE config --quiet 2>&1); then
+		echo "refused: $(echo "$said" | sed -n 's/.*compose.yaml: [a-z]* [a-z]*: [^ ]* //p' | head -n 1)"
+	elif [[ $said == *warning:* ]]; then
+		echo "announced: $(echo "$said" | sed -n 's/^warning: [a-z]* [a-z]*: [^ ]* //p' | head -n 1)"
+	else
+		echo accepted
+	fi
+}

@@ -26,7 +26,7 @@ services:
   heir: {<<: *box, volumes_from: ["moved:ro"]}
 volumes: {plain: {driver_opts: {type: "", o: "", device: ""}}}
 END
-if [ "$SIDE" = colloid ]; then up --import-from "$host"; else up; fi
+if [ "$COMPOSE" = colloid ]; then up --import-from "$host"; else up; fi
 
 inside tied <<'END'
 see 'a missing directory of the host' 'stat -c %u:%g:%a /config; chown 1000 /config && echo changed'

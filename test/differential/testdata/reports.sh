@@ -57,4 +57,4 @@ see 'a completed job after stop and start' 'execute after grep -c "" /runs/count
 # The file does not show that a service creates a device node, so that difference is announced when the service fails.
 down
 compose <<<'services: {maker: {<<: *box, command: mknod /node c 1 3, restart: "no"}}'
-up
+up --wait

@@ -13,13 +13,13 @@ services:
     command: sh -c "echo run; exec httpd -f -h /www"
     healthcheck: {test: "if test -e /tmp/sick; then echo >>/tmp/sick; false; fi", interval: 1s, retries: 1}
 END
-launch
+up
 runs() { logs "$1" | grep -c run; }
 
 for service in retries policy always; do
 	await "test \$(runs $service) = 2"
 done
-[ "$SIDE" = docker ] || await 'test $(runs fails) = 2'
+[ "$COMPOSE" != colloid ] || await 'test $(runs fails) = 2'
 await 'runs finishes && runs never && execute sick touch /tmp/sick'
 await 'test $(execute sick grep -c "" /tmp/sick) -gt 2'
 

@@ -15,7 +15,7 @@ export function cells() {
   const found = f.members().filter(c => f.matches(store.view.query, c.hostname, c.id, c.address, f.cellState(c)));
   const load = (title, field) => [title, c => ui.meter(c[field]), {sort: c => c[field] ?? -1}];
   return [
-    ui.heading('Cells', joinWindow ? `Joining is open to ${joinWindow}` : 'New machines need a join token or your approval',
+    ui.heading('Hosts', joinWindow ? `Joining is open to ${joinWindow}` : 'New machines need a join token or your approval',
       actions.button(actions.approve(), 'Approve a join')),
     h('.toolbar', ui.filterInput('Filter by name, address or state')),
     ui.card('', ui.table('matching cells', found, [

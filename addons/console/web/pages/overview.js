@@ -14,7 +14,7 @@ export function overview() {
   return [
     ui.heading('Overview', `Cluster ${f.short(cell.cluster)} · joining is ${cell.join} · version ${cell.version}`),
     h('.tiles',
-      tile('Cells', 'cells', f.members().map(f.cellState)),
+      tile('Hosts', 'cells', f.members().map(f.cellState)),
       tile('Workloads', 'workloads', workloads.map(f.workloadState)),
       tile('Instances', 'workloads', instances.map(i => i.state)),
       tile('Volumes', 'volumes', volumes.map(v => v.state))),

@@ -66,7 +66,7 @@ function history(v) {
       ['Snapshot', s => ui.mono(s.id), {class: 'fit'}],
       ['Taken', s => time(s.time)],
       ['Kind', s => s.branch ? ui.badge('warning', 'branch') : s.reason],
-      ['Cells', s => s.cells.map(f.cellName).sort().join(', '), {class: 'text'}],
+      ['Hosts', s => s.cells.map(f.cellName).sort().join(', '), {class: 'text'}],
       ['Size', s => f.bytes(s.bytes), {class: 'number'}],
       ['', s => actions.button(actions.restoreSnapshot(v, s)), {class: 'number'}],
     ], undefined, 10))),

@@ -128,7 +128,7 @@ function runs(w, job, history = []) {
 
 function placement(w) {
   return ui.loaded(details(w), ({ranking, admission, denials = {}}) => [
-    ui.card('Cells in order of preference', ui.table('cells', ranking, [
+    ui.card('Hosts in order of preference', ui.table('cells', ranking, [
       ['Rank', r => ranking.indexOf(r) + 1, {class: 'fit'}],
       ['Cell', r => ui.cellLink(r.cell)],
       ['Decision', r => ui.badge(denials[r.cell] ? 'denied' : r.placed ? 'placed' : 'not placed')],

@@ -289,7 +289,8 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 	actual := reconcile.Actual{
 		ID: id, Key: instance.Key, PID: instance.Pid, StartTicks: instance.StartTicks, ExitCode: instance.ExitCode,
 		Restarts: instance.Restarts, OOMKills: instance.OomKills, Reason: instance.Reason, Spec: instance.Spec,
-		State: reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment, AwaitsData: instance.AwaitsData,
+		Started: uint32(instance.StartedUnixSeconds),
+		State:   reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment, AwaitsData: instance.AwaitsData,
 		AwaitsWithdrawal: instance.AwaitsWithdrawal, ImageStartTime: time.Duration(instance.ImageStartSeconds) * time.Second,
 		Fetching: instance.Fetching,
 	}

@@ -1,0 +1,104 @@
+package instances
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/attach"
+)
+
+// KillCommand returns `colloid kill`.
+func KillCommand(a *client.App) *cobra.Command {
+	var typed string
+	command := &cobra.Command{
+		Use:   "kill -s SIGNAL [SERVICE...]",
+		Short: "Send a signal to containers",
+		Long: `Sends a signal to the main process of each running container of the services, or of the whole project. Host policy
+must allow this, as for "colloid exec". To end a service, use "colloid stop".`,
+		Example:           "  colloid kill -s HUP proxy",
+		Args:              cobra.ArbitraryArgs,
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(command *cobra.Command, services []string) error {
+			signal, err := parseSignal(typed)
+			if err != nil {
+				return err
+			}
+
+			var replicas []client.Replica
+			err = a.With(func(s *client.Session) error {
+				replicas, err = startedReplicas(s, services)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			return sendSignal(command.Context(), a, replicas, signal)
+		},
+	}
+
+	command.Flags().StringVarP(&typed, "signal", "s", "", "name or number of the `SIGNAL`")
+	return a.InProject(command)
+}
+
+// parseSignal returns the key in attach.Signals for a text such as SIGHUP, hup or 1.
+func parseSignal(text string) (string, error) {
+	for name, number := range attach.Signals {
+		if strings.TrimPrefix(strings.ToUpper(text), "SIG") == name || text == strconv.Itoa(number) {
+			return name, nil
+		}
+	}
+
+	return "", exit.Errorf(exit.Usage, "kill needs -s with one of these signals: %s\n"+
+		"  To end a service, use `colloid stop`. The cluster would restart a container that was killed.",
+		strings.Join(slices.Sorted(maps.Keys(attach.Signals)), ", "))
+}
+
+// startedReplicas returns the replicas of some services that may have a process. There is at least one.
+func startedReplicas(s *client.Session, services []string) (all []client.Replica, err error) {
+	keys, err := s.Select(services)
+	if err != nil {
+		return nil, err
+	}
+	if len(services) == 0 {
+		project, _ := s.App.LocalProject() // Select has found it
+		s.App.Announce(project.Name)
+	}
+
+	status, err := s.Status(false)
+	if err != nil {
+		return nil, err
+	}
+	for _, key := range keys {
+		if len(services) > 0 || s.App.IsEnabled(key) {
+			all = append(all, client.Replicas(status, key)...)
+		}
+	}
+
+	all = slices.DeleteFunc(all, func(r client.Replica) bool { return r.Info.ExitCode != nil })
+	if len(all) == 0 {
+		return nil, exit.Errorf(exit.Failed, "no container is running")
+	}
+	return slices.CompactFunc(all, func(a, b client.Replica) bool { return a.Name() == b.Name() }), nil
+}
+
+// sendSignal goes on after a failure, so that one unreachable host does not keep the others from reloading.
+func sendSignal(ctx context.Context, a *client.App, replicas []client.Replica, signal string) (failure error) {
+	for _, r := range replicas {
+		byKey := r.Key + strings.TrimPrefix(r.Name(), client.NameOf(r.Key))
+		if _, err := runBuiltIn(ctx, a, byKey, &attach.Request{Arguments: []string{attach.CommandSignal, signal}}, nil); err != nil {
+			failure = exit.Silent(exit.Report(a.Errors, err))
+			continue
+		}
+
+		a.Data("%s signalled", r.Name())
+		a.Result.Add(client.KindWorkload, r.Name(), "signalled")
+	}
+	return failure
+}

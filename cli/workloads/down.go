@@ -1,0 +1,125 @@
+package workloads
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/instances"
+	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
+)
+
+// downFlags are the flags of `colloid down`.
+type downFlags struct {
+	wait                            deploy.WaitFlags
+	withVolumes, removeOrphans, yes bool
+}
+
+// DownCommand returns `colloid down`.
+func DownCommand(a *client.App) *cobra.Command {
+	var f downFlags
+	command := lifecycleCommand(a, &f.wait, &cobra.Command{
+		Use:   "down [SERVICE...]",
+		Short: "Stop the project, and discard its containers",
+		Long: `Stops all services of the project, in every profile. The next "colloid up" makes new containers from the same images.
+The project keeps its volumes and its releases. To remove it from the cluster, use "colloid delete".
+
+On a terminal, the command asks before it stops a whole project.
+
+With --volumes, the command deletes the project and its volumes with all their snapshots, which cannot be undone. Without a
+terminal, that needs --yes. The command refuses to delete the data of a bind mount or of an external volume.`,
+		Example: "  colloid down\n  colloid -p staging down --volumes",
+		RunE: func(command *cobra.Command, services []string) error {
+			project, err := a.NeedProject()
+			switch {
+			case err != nil:
+				return err
+			case f.withVolumes && len(services) > 0:
+				return exit.Errorf(exit.Usage, "--volumes needs a whole project\n  To delete one volume, use `colloid volumes rm`.")
+			}
+
+			a.Announce(project.Name)
+			if f.withVolumes {
+				return f.deleteAll(command.Context(), a, project)
+			}
+			return a.With(func(s *client.Session) error { return f.stop(command.Context(), s, project, services) })
+		},
+	})
+
+	command.Long = strings.Replace(command.Long, deploy.WaitHelp, "The command returns once the containers have exited.", 1)
+	command.Flags().BoolVarP(&f.withVolumes, "volumes", "v", false, "delete the project and its volumes")
+	command.Flags().BoolVar(&f.removeOrphans, "remove-orphans", false, "delete the services that the Compose file no longer has")
+	command.Flags().BoolVarP(&f.yes, "yes", "y", false, "do not ask for confirmation")
+	return command
+}
+
+func (f *downFlags) stop(ctx context.Context, s *client.Session, project client.LocalProject, services []string) error {
+	members, err := s.Members(project.Name)
+	if err != nil {
+		return err
+	}
+	if len(members) == 0 {
+		s.App.Talk("project %s has no workloads", project.Name)
+		return checkOwns(s, project.Name)
+	}
+
+	keys := members
+	if len(services) > 0 {
+		keys, err = s.Select(services)
+	} else if !f.yes && instances.HasTerminalInput(s.App) {
+		s.App.Talk("This stops %s.", output.Counted(len(keys), "service"))
+		err = volumes.Confirm(s.App)
+	}
+	if err != nil {
+		return err
+	}
+
+	for _, key := range keys {
+		if !slices.Contains(members, key) {
+			return exit.Errorf(exit.Usage, "%s is not a service of %s\n  Select its project with -p PROJECT.", client.NameOf(key), project.Name)
+		}
+	}
+	if err := stop(ctx, s, plan.Down, keys, f.wait); err != nil {
+		return err
+	}
+
+	orphans := slices.DeleteFunc(members, func(key string) bool { return project.File == nil || project.File.Defines(client.NameOf(key)) })
+	if !f.removeOrphans || len(orphans) == 0 {
+		return nil
+	}
+	return commitDeletion(ctx, s, plan.Goal{Delete: orphans})
+}
+
+func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client.LocalProject) error {
+	doomed, err := findDoomedVolumes(a, project.Name)
+	if err != nil {
+		return err
+	}
+
+	kept := slices.DeleteFunc(doomed.members, func(name string) bool { return project.File != nil && project.File.IsDisposable(name) })
+	if len(kept) > 0 {
+		return exit.Errorf(exit.Usage, "nothing was changed, because --volumes would delete data that Docker Compose may keep: %s\n"+
+			"  Each of these is a bind mount, an external volume, or a volume that no Compose file here mounts.\n"+
+			"  To delete all data of the project, run `%s`.", strings.Join(kept, ", "), cmdline.Format("colloid delete -p %s --volumes", project.Name))
+	}
+
+	a.Talk("%s", doomed.warning(project.Name))
+	switch {
+	case f.yes:
+	case !instances.HasTerminalInput(a):
+		return exit.Errorf(exit.Usage, "nothing was changed\n  To confirm without a terminal, use --yes.")
+	default:
+		if err := volumes.Confirm(a); err != nil {
+			return err
+		}
+	}
+	return deleteData(ctx, a, project.Name, doomed.names, false)
+}

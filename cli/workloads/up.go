@@ -1,0 +1,143 @@
+package workloads
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/instances"
+	"colloid.net/internal/workload"
+)
+
+// upFlags are the flags of `colloid up`.
+type upFlags struct {
+	applyFlags
+	files fileFlags
+	build buildFlags
+	logs  instances.Follower
+
+	detach, noStart, recreate, recreateDependencies bool
+	waitSeconds                                     uint32
+}
+
+// UpCommand returns `colloid up`.
+func UpCommand(a *client.App, copier Copier) *cobra.Command {
+	f := upFlags{applyFlags: applyFlags{copier: copier}, files: fileFlags{quiet: true}}
+	f.Wait.LikeCompose = true
+	command := &cobra.Command{
+		Use:   "up [SERVICE...]",
+		Short: "Create or update the services, and start them",
+		Long: `Deploys the Compose project in the working directory, and builds the images that do not exist yet. With SERVICE, the
+command deploys only those services and their dependencies.
+
+With -d, the command returns once the containers run. Without -d, it then prints their logs until they have all exited.
+Ctrl-C ends only the logs: the services keep running until "colloid down".
+
+Each change is a release, which "colloid rollback" can undo. "colloid help apply" explains releases, images and volumes.`,
+		Example: "  colloid up -d\n  colloid -f compose.yaml -f production.yaml up --wait --pull always",
+		Args:    cobra.ArbitraryArgs,
+		RunE: func(command *cobra.Command, services []string) error {
+			f.files.compose.Services = services
+			f.files.compose.Build = true
+			if err := f.parse(a, command, &f.files); err != nil {
+				return err
+			}
+			return f.run(command.Context(), a)
+		},
+	}
+
+	f.files.register(command)
+	f.files.registerPullPolicy(command)
+	f.build.register(command)
+	f.register(command, &f.files)
+
+	set := command.Flags()
+	f.logs.RegisterStyle(set, "")
+	set.BoolVarP(&f.detach, "detach", "d", false, "do not print the logs")
+	set.BoolVar(&f.build.never, "no-build", false, "do not build an image, even if it is missing")
+	set.BoolVar(&f.files.noDependencies, "no-deps", false, "leave the dependencies of the named services as they are")
+	set.BoolVar(&f.noStart, "no-start", false, "deploy the services that do not run, and leave them stopped")
+	set.BoolVar(&f.recreate, "force-recreate", false, "make new containers even if nothing has changed")
+	set.BoolVar(&f.recreateDependencies, "always-recreate-deps", false, "make new containers for the dependencies of the named services")
+	set.StringToIntVar(&f.files.scale, "scale", nil, "run `SERVICE=NUMBER` containers; may be repeated")
+	set.Uint32Var(&f.waitSeconds, "wait-timeout", 0, "like --timeout, in `SECONDS`")
+	set.Bool("quiet-pull", false, "do not list the layers of a download, which is the default")
+	command.MarkFlagsMutuallyExclusive("build", "no-build")
+	command.MarkFlagsMutuallyExclusive("wait", "no-start")
+	command.MarkFlagsMutuallyExclusive("wait-timeout", "timeout")
+	return command
+}
+
+func (f *upFlags) run(ctx context.Context, a *client.App) error {
+	f.Wait.Timeout = cmp.Or(time.Duration(f.waitSeconds)*time.Second, f.Wait.Timeout)
+	f.build.never = f.build.never || f.DryRun
+
+	project, err := f.files.needProject(a)
+	if err != nil {
+		return err
+	}
+
+	a.Announce(project.Name)
+	all, placed, err := prepareProject(a, f.files, project)
+	if err != nil {
+		return err
+	}
+	if len(all) == 0 {
+		return exit.Errorf(exit.Usage, "the project has no enabled service\n  Name a service, or enable its profile with --profile.")
+	}
+	if err := f.adjust(placed, all); err != nil {
+		return err
+	}
+	if err := f.build.buildNeeded(ctx, a, placed, all); err != nil {
+		return err
+	}
+
+	began := time.Now()
+	err = f.apply(ctx, a, f.files, placed, all)
+	isDetached := f.detach || f.noStart || !f.Wait.LikeCompose || f.DryRun || f.Format == client.FormatJSON
+	if err == nil && !isDetached {
+		err = f.logs.Attach(ctx, a, began)
+	}
+
+	if ctx.Err() != nil && len(a.Result.Releases) > 0 {
+		a.Talk("the services keep running; to stop them, use `colloid down`")
+	}
+	return err
+}
+
+// adjust applies the flags to the selected services.
+func (f *upFlags) adjust(p *placedProject, all []draft) error {
+	runs := func(name string) bool {
+		stored := p.stored[deploy.KeyOf(p.stored, name)]
+		return stored != nil && stored.Replicas > 0
+	}
+
+	for i := range all {
+		d := &all[i]
+		d.Starts = !f.noStart
+		d.Recreates = f.recreateDependencies
+		if isNamed(p.Project, d.Name(), f.files.compose.Services) {
+			d.Recreates = f.recreate
+			f.logs.Names = append(f.logs.Names, d.Key)
+		}
+		if f.noStart && !runs(d.Name()) {
+			d.Spec = workload.Stopped(d.Spec)
+			continue
+		}
+
+		// The hosts keep to depends_on whenever they start a container.
+		for _, dependency := range d.Spec.DependsOn {
+			isSelected := slices.ContainsFunc(all, func(other draft) bool { return other.Name() == dependency.Name })
+			if f.files.noDependencies && !dependency.Optional && !isSelected && !runs(dependency.Name) {
+				return exit.Rejected(d.Name() + " would wait for " + dependency.Name + ", which is not running\n  Leave out --no-deps.")
+			}
+		}
+	}
+	return nil
+}
