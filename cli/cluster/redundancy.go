@@ -42,7 +42,7 @@ func warnOfDistance(ctx context.Context, s *client.Session) {
 	defer cancel()
 
 	// The first measurements are often too long, so only a short one ends the wait.
-	_ = client.Poll(ctx, 100*time.Millisecond, func() (bool, error) {
+	_ = s.Await(ctx, func() (bool, error) {
 		status, err := s.Status(false)
 		if err != nil || len(status.SyncCells) == 0 {
 			return true, nil

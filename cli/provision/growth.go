@@ -151,7 +151,7 @@ func (c *change) awaitCopies(ctx context.Context) (status *api.Status, err error
 	isSilent := func(h *plannedHost) bool {
 		return isAmong(h.entry, c.named) && !slices.Contains(status.SyncCells, h.entry.Cell)
 	}
-	err = client.Poll(ctx, pollInterval, func() (bool, error) {
+	err = c.seed.session.Await(ctx, func() (bool, error) {
 		status, err = c.seed.session.Status(false)
 		if err != nil {
 			return false, err

@@ -196,7 +196,8 @@ func replaceWitness(ctx context.Context, a *client.App, agreed consent, added []
 
 	var id string
 	if len(added) > 0 {
-		if id, err = runTrial(ctx, witnessFiles(c)[0], "identify", 0); err != nil {
+		id, err = runTrial(ctx, witnessFiles(c)[0], "identify", 0)
+		if err != nil {
 			return err
 		}
 	}

@@ -41,6 +41,8 @@ var unfuzzed = map[string]string{
 	"volumed/holder Session.ReadAt":            "copies bytes unparsed",
 	"volumed/mountd stepDiscard":               "reads an argument from its own program",
 	"volumed/mountd counter.read":              "passes a number from the kernel to strconv",
+	"volumed/mountd bdi.limit":                 "reads a number from the kernel",
+	"volumed/mountd applyDirtyLimit":           "reads the output of its own program",
 	"volumed/mountd isDying":                   "reads a number from the kernel",
 	"volumed/mountd trimmer.advance":           "reads the output of its own program",
 	"meshd/volumes/volumestest idle.Receive":   "is a test double that ignores its input",
@@ -61,10 +63,10 @@ var unfuzzed = map[string]string{
 	"internal/debugsock Call":  "passes its input to encoding/json",
 	"internal/debugsock serve": "passes root's input to encoding/json",
 
-	"cli/client PushedImages.Find": "passes its input to encoding/json",
-	"cli/images Load":              "copies bytes unparsed",
-	"cli/client PropertiesOf":      "reads what the same process has encoded",
-	"cli/deploy ReadHistory":       "passes its input to encoding/json",
+	"cli/client App.NextImage": "passes its input to encoding/json",
+	"cli/images Load":          "copies bytes unparsed",
+	"cli/client PropertiesOf":  "reads what the same process has encoded",
+	"cli/deploy ReadHistory":   "passes its input to encoding/json",
 
 	"cli/compose noFiles.Load": "refuses every path",
 
@@ -93,6 +95,8 @@ var unfuzzed = map[string]string{
 	"cli/provision machine.doctor":             "passes its input to encoding/json",
 	"cli/provision machine.statusAsRoot":       "passes its input to encoding/json",
 	"cli/provision parseFacts":                 "only splits lines at an equals sign",
+	"cli/instances parseSignal":                "passes an argument to strconv",
+	"cli/instances Follower.parse":             "passes an argument to strconv",
 	"cli/instances parsePorts":                 "passes an argument to strconv",
 	"cli/client/ssh Login.Run":                 "returns bounded output unparsed",
 	"cli/client/ssh Destination.UnmarshalText": delegatesTo + "ParseDestination",
@@ -146,9 +150,10 @@ var unfuzzed = map[string]string{
 	"cli/workloads wasmInvocation":     "takes standard input as it is, bounded",
 	"cli/instances copyTarget.receive": delegatesTo + "ReceiveInto",
 
-	"ipc/attach/tree ReceiveInto": delegatesTo + "receive",
-	"ipc/invoke Conn.Receive":     delegatesTo + "Parse",
-	"ipc/ring Link.Receive":       delegatesTo + "receive",
+	"ipc/attach/tree ReceiveContents": delegatesTo + "receive",
+	"ipc/attach/tree ReceiveInto":     delegatesTo + "receive",
+	"ipc/invoke Conn.Receive":         delegatesTo + "Parse",
+	"ipc/ring Link.Receive":           delegatesTo + "receive",
 
 	"meshd/cell Cell.ReadValue":                        "looks up a name that a module gave",
 	"meshd/cell Cell.ReadValues":                       "looks up a name that a module gave",
@@ -234,7 +239,8 @@ var unfuzzed = map[string]string{
 	"volumed/snapshotvolume loadUsers":        "lists its own files",
 	"volumed/snapshotvolume users.sweep":      "one number in the name of its own file",
 	"volumed/syncvolume accessed.readVerdict": "copies bytes unparsed",
-	"volumed/syncvolume stagedDisk.receive":   "passes its input to package blocks",
+	"volumed/syncvolume stagedImage.ReadAt":   "copies bytes unparsed",
+	"volumed/syncvolume stagedDisk.receiver":  "passes its input to package blocks",
 	"volumed/syncvolume zeroPadded.ReadAt":    "copies bytes unparsed",
 
 	"volumed/disk ReadRecord":             "its own checksummed file",

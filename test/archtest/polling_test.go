@@ -19,6 +19,7 @@ var pollers = map[string]string{
 	"cli/restore/cluster.go":           "a heartbeat",
 	"cli/security/audit.go":            "a file",
 	"cli/security/control_epoch.go":    "a member of the control plane",
+	"cli/volumes/transfer.go":          "repeats an interrupted download",
 	"cli/deploy/view.go":               "round trips that several hosts must confirm",
 }
 

@@ -22,7 +22,7 @@ var otherFiles = map[string]string{
 	"cli/client/app.go":            "it defines ReadInput",
 	"cli/client/consent.go":        "the CLI's own directory",
 	"cli/client/contexts.go":       "the CLI's own directory",
-	"cli/client/pushed.go":         "the CLI's own directory",
+	"cli/client/records.go":        "the CLI's own directory",
 	"cli/client/operator.go":       "the operator's key",
 	"cli/client/relay/slots.go":    "locks on a host",
 	"cli/images/images.go":         "the argument of load",

@@ -177,7 +177,8 @@ func (s *Server) execute(method, name string, sent object) (status int, found ob
 			s.count.Add(1)
 		}
 	case http.MethodDelete:
-		if err = os.Remove(path); err == nil {
+		err = os.Remove(path)
+		if err == nil {
 			s.count.Add(-1)
 		}
 	default:
