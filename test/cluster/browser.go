@@ -24,12 +24,15 @@ const forwarderVariable = "COLLOID_E2E_FORWARDER"
 
 // DialAny connects over TCP as a browser does to a name with several addresses: it tries the next if one does not answer.
 func DialAny(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), addresses []string) (conn net.Conn, err error) {
-	for _, i := range rand.Perm(len(addresses)) {
-		attempt, cancel := context.WithTimeout(ctx, connectTimeout)
-		conn, err = dial(attempt, "tcp", addresses[i])
-		cancel()
-		if err == nil {
-			return conn, closeIfSilent(conn)
+	// A browser keeps waiting for a slow address while it tries the others. A second, patient round stands in for that.
+	for _, timeout := range []time.Duration{connectTimeout, silenceMax} {
+		for _, i := range rand.Perm(len(addresses)) {
+			attempt, cancel := context.WithTimeout(ctx, timeout)
+			conn, err = dial(attempt, "tcp", addresses[i])
+			cancel()
+			if err == nil {
+				return conn, closeIfSilent(conn)
+			}
 		}
 	}
 
