@@ -230,16 +230,23 @@ func awaitWitness(ctx context.Context, a *client.App, id string) error {
 			return err
 		}
 
-		return exit.Errorf(exit.Failed, "the policy is changed, but these have not followed yet: %s\n"+
+		return exit.Errorf(exit.Failed, "the policy is changed, but not in effect yet: %s\n"+
 			"  A volume follows once both of its replicas are healthy. Keep any earlier witness until this command succeeds.",
-			strings.Join(pending, ", "))
+			strings.Join(pending, "; "))
 	})
 }
 
 // pendingForWitness describes everything that does not use the witness with an ID yet.
 func pendingForWitness(status *api.Status, id string) (pending []string) {
 	if w := cmp.Or(status.Witness, &api.Witness{}); w.ID != id {
-		pending = append(pending, "blockd on "+client.CellName(status, status.Cell.ID))
+		pending = append(pending, "blockd on "+client.CellName(status, status.Cell.ID)+" has not loaded the policy")
+	}
+
+	// The trial has run outside blockd's sandbox.
+	for _, alarm := range status.Alarms {
+		if alarm.Code == api.AlarmWitnessFailing {
+			pending = append(pending, client.WithHostNames(status, alarm.Text))
+		}
 	}
 
 	for _, v := range status.Volumes {
@@ -247,7 +254,7 @@ func pendingForWitness(status *api.Status, id string) (pending []string) {
 		isUnready := func(r api.VolumeReplica) bool { return !r.Current || (id != "" && !r.CastingVote) }
 		hasFollowed := v.Witness == id && v.State != api.VolumeDegraded && !slices.ContainsFunc(voters, isUnready)
 		if len(voters) == 2 && !hasFollowed {
-			pending = append(pending, fmt.Sprintf("volume %s (%s)", v.Name, v.State))
+			pending = append(pending, fmt.Sprintf("volume %s has not followed, and its state is %s", v.Name, v.State))
 		}
 	}
 	return pending
@@ -276,9 +283,11 @@ func checkWitnessChange(ctx context.Context, c *change) error {
 		return nil
 	}
 
-	// A volume gets a new ticket only with both replicas, so the change would not bring back one that waits.
+	// A volume gets a new ticket only with both replicas, so the change would not bring back one that waits. A new key
+	// for the same bucket may.
+	onlyRotatesKey := !slices.ContainsFunc(files, func(f *file) bool { return !isSameBucket(witnessIn(f.old), witnessIn(f.text)) })
 	for _, entry := range c.file.Hosts {
-		if err := c.whyOutOfReach(entry); err != nil && entry.Cell != "" {
+		if err := c.whyOutOfReach(entry); err != nil && entry.Cell != "" && !onlyRotatesKey {
 			return unchanged(err.Error(), "changing the witness needs all hosts\n  Bring the missing host back, or remove it from the cluster.")
 		}
 	}
@@ -291,6 +300,10 @@ func checkWitnessChange(ctx context.Context, c *change) error {
 		return unchanged(err.Error())
 	}
 	return nil
+}
+
+func isSameBucket(a, b statement) bool {
+	return isWitness(a) && strings.HasPrefix(a.words[1], "s3:") && slices.Equal(a.words, b.words)
 }
 
 // tryWitness lets the hosts of some policies race for the same tickets, and fails unless each ticket has one winner.

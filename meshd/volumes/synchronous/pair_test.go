@@ -120,6 +120,21 @@ func TestACloneOfOneOfTwoNeverCampaigns(t *testing.T) {
 	}
 }
 
+func TestASpareThatIsKnownToBeBehindBlamesNoBackup(t *testing.T) {
+	c := newPair(t, 2)
+	ours, theirs := c.pairStatus(1, 0), c.pairStatus(2, 0)
+	ours.CastingVote = &blockpb.CastingVote{Witness: 1}
+	theirs.Committed = ours.LastIndex + 1
+	theirs.Closed = true
+	c.c.HelperStatus(ours)
+	c.report(2, theirs, 1, 2)
+
+	c.wait(time.Minute)
+	if text := c.alarm(api.AlarmVolumeUnavailable).Text; !strings.Contains(text, "that the other host has acknowledged") {
+		t.Errorf("the alarm is %q", text)
+	}
+}
+
 func TestDivergedReplicasWaitForAnOperator(t *testing.T) {
 	c := newPair(t, 2)
 	ours, theirs := c.pairStatus(1, 0), c.pairStatus(2, 0)

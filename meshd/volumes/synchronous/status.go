@@ -349,6 +349,8 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return "none of the replicas works", r.triage.recoveryHint()
 	case voters > 0 && owner == r.self && r.isIsolatedFromMajority():
 		return "the owner cannot reach a majority of the replicas", "Check the network, and that the other hosts are up."
+	case voters == 2 && r.quorum().count(r.isUp) == 1 && !slices.ContainsFunc(r.members(), r.couldLead):
+		return "the only reachable replica lacks writes that the other host has acknowledged", r.triage.recoveryHint()
 	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
 		return "every reachable replica lacks acknowledged writes, " +
 			"perhaps because its host was restored from a backup", r.triage.recoveryHint()
