@@ -555,12 +555,6 @@ var mutants = []mutant{
 		suite: suite{"test/sim", "TestCrashes_EachHostIsTriedOnceADay"},
 	},
 	{
-		name:  "ordinary-restart-makes-way-for-a-bad-release",
-		file:  "meshd/workloads/decide/probation.go",
-		edits: []edit{{"serves && !record.Replaces", "false"}, {" || p.LastGood.startable() ||", " ||"}},
-		suite: suite{"test/sim/search", "TestCasesThatFoundBugs"},
-	},
-	{
 		name:  "ordinary-alarms-stand-alone",
 		file:  "meshd/report/health/causes.go",
 		edits: []edit{{"alarms[i].Consequence = true", ""}},

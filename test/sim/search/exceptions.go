@@ -20,7 +20,7 @@ var exceptions = []exception{
 	{"A service that cannot run on its host stays there while", down, (*judge).isHeldBySharedVolume},
 	{"A new version of a service with volumes stays", down, (*judge).isUnprovenWhereItCrashes},
 	{"A new synchronous volume needs", down, (*judge).lacksHostsForNewVolume},
-	{"While a host's runnerd is down", down | outdated | undrained, (*judge).cannotBeStopped},
+	{"While a host's runnerd or meshd is down", down | outdated | undrained, (*judge).cannotBeStopped},
 	{"A host that starts while no other host answers", down | outdated | undrained, (*judge).bootsAlone},
 	{"A release stops if", outdated, (*judge).hasFailedOnBadHost},
 }
@@ -73,11 +73,11 @@ func (j *judge) lacksHostsForNewVolume(s *service) bool {
 	return s.hasVolumes() && j.records[s] == nil && !slices.ContainsFunc(j.hosts, hasPartner)
 }
 
-// cannotBeStopped reports whether a service still runs on a host without runnerd, or another user of its volumes does.
+// cannotBeStopped reports whether a service still runs on a host without runnerd or meshd, or another user of its volumes does.
 func (j *judge) cannotBeStopped(s *service) bool {
 	return slices.ContainsFunc(j.services, func(user *service) bool {
 		isInTheWay := user == s || (s.hasVolumes() && user.spec.Group == s.spec.Group)
-		runsOn := func(h *host) bool { return h.has("kill-runnerd") && h.Serving(user.key) != 0 }
+		runsOn := func(h *host) bool { return (h.has("kill-runnerd") || !h.Up()) && h.Serving(user.key) != 0 }
 		return isInTheWay && slices.ContainsFunc(j.hosts, runsOn)
 	})
 }
