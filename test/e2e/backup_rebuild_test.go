@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -25,15 +26,16 @@ table inet link {
 }
 END`
 
-// Two hosts run the projects, and the third keeps their backups.
+// Two hosts run the projects, and the third keeps their backups. COLLOID_REBUILD_MIB sets another size than 4 GiB.
 func TestARebuildOutlastsASlowLinkAndARestart(t *testing.T) {
 	testenv.Soak(t)
 	if _, err := exec.LookPath("nft"); err != nil {
 		t.Skip("needs the Debian package nftables")
 	}
 
-	const size, part = 4 << 30, 2 << 30
+	const part = 2 << 30
 	p := startTeam(t, 3)
+	size := p.number(cmp.Or(os.Getenv("COLLOID_REBUILD_MIB"), "4096")) << 20
 	p.step("set up", func() { p.setUpPhotos(size) })
 	for number := 1; number <= 2; number++ {
 		p.check(p.host(number).Replace(t.Context()))
@@ -41,7 +43,8 @@ func TestARebuildOutlastsASlowLinkAndARestart(t *testing.T) {
 	}
 
 	// On a fast machine, the restore would end before its faults.
-	p.on(p.host(3), "tc qdisc add dev eth0 root tbf rate 200mbit burst 1mb latency 100ms")
+	const downloadSeconds = 240
+	p.on(p.host(3), fmt.Sprintf("tc qdisc add dev eth0 root tbf rate %dbps burst 1mb latency 100ms", size/downloadSeconds))
 	const sent = "cat /sys/class/net/eth0/statistics/tx_bytes"
 	sentBefore := p.number(p.on(p.host(3), sent))
 
@@ -58,12 +61,12 @@ func TestARebuildOutlastsASlowLinkAndARestart(t *testing.T) {
 	for drop := 1; drop <= 2; drop++ {
 		p.shell("nft add rule inet link outage drop")
 		p.awaitRebuild("lost the connection", drop)
-		p.awaitPhotos(p.photosRestored() + 64<<20)
+		p.awaitPhotos(p.photosRestored() + size/64)
 		p.shell("nft flush chain inet link outage")
 		p.awaitRebuild("connected to", drop)
 	}
 
-	p.awaitPhotos(part + 600<<20)
+	p.awaitPhotos(size * 2 / 3)
 	owner := p.host(1)
 	if p.on(owner, "pgrep -f 'hold.*/[p]hotos-data-0' || true") == "" {
 		owner = p.host(2)
@@ -106,7 +109,7 @@ func (p team) setUpPhotos(bytes int64) {
 }
 
 // rebuildTimeout limits each step that moves gigabytes.
-const rebuildTimeout = 20 * time.Minute
+const rebuildTimeout = 40 * time.Minute
 
 func (p team) patiently(script string) {
 	p.t.Helper()
