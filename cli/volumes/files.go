@@ -36,6 +36,10 @@ const finderHelp = `--at selects the newest state up to a time, from the snapsho
 No workload is stopped or started. The volume's owner may have to download much of a backup even for one file, and the
 command first says how much. A synchronous volume needs free space only for the blocks that differ from its current data.`
 
+// deletedVolumeHint follows the error for a volume that cannot be found. Only a volume's owner can read its backups.
+const deletedVolumeHint = "  If the volume was deleted, find its backups with `colloid backups ls`, " +
+	"and bring it back with `colloid restore PROJECT`."
+
 // sourceOf returns the state that the flags select, or else the snapshot with an ID.
 func (c *volumeClient) sourceOf(past Finder, snapshot string) (Source, error) {
 	if !past.IsSet() {

@@ -55,6 +55,9 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 			}
 
 			if err := c.findQualified(arguments[0]); err != nil {
+				if flags := command.Flags(); flags.Lookup("at") != nil && (flags.Changed("at") || flags.Changed("from")) {
+					return exit.WithLine(err, deletedVolumeHint)
+				}
 				return err
 			}
 
