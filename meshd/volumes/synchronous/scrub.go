@@ -241,7 +241,7 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 
 	outcome := "which have been repaired"
 	if s.Unrepaired {
-		outcome = "some of which still need another replica's copy"
+		outcome = "some of which have not been repaired"
 	}
 	r.raise(api.AlarmVolumeChecksumErrors.Warning(
 		fmt.Sprintf("the disk of %v has returned wrong data or errors in %d sectors, %s", cell, s.ChecksumErrors, outcome),

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
@@ -207,6 +208,11 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 
 	members := r.members()
 	hint := "Wait for the remaining replicas to catch up or be repaired. Their hosts are all up."
+	if wanted == 1 {
+		hint = "No other replica can repair this one. If the alarm stays, restore a backup with `" +
+			cmdline.Format("colloid volumes restore %s --from latest", r.name) + "`."
+	}
+
 	isDown := func(cell wire.CellID) bool { return !r.alive(cell) }
 	missing := slices.DeleteFunc(r.allowing(), r.alive)
 	awaitsHost := len(members) < wanted && len(missing) > 0
