@@ -122,6 +122,10 @@ func TestDownDeletesOnlyTheDataThatComposeWould(t *testing.T) {
 	h.expect("up -d --force", exit.OK)
 	h.expect("down -v --yes", exit.Usage, "may keep: shared")
 
+	h = newHabits(t, `profiles: [tools], volumes: ["data:/data"]`)
+	h.expect("--profile tools up -d", exit.OK)
+	h.expect("down -v --yes", exit.Usage, "may keep: shop-data")
+
 	h = newHabits(t, `volumes: ["./files:/files"]`)
 	h.expect("down -v --yes", exit.Usage, "may keep: shop-files")
 

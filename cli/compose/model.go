@@ -46,11 +46,11 @@ func (p *Project) Scale(service string, containers int) error {
 }
 
 // IsDisposable reports whether `docker compose down --volumes` would delete the data of the volume with a native name.
-// It keeps bind mounts, external volumes, and the volumes that the file does not mention.
+// It keeps bind mounts, external volumes, and the volumes that no enabled service mounts.
 func (p *Project) IsDisposable(volume string) bool { return slices.Contains(p.disposable, volume) }
 
 func (p *Project) disposableVolumes(model *types.Project) (names []string) {
-	for _, s := range model.AllServices() {
+	for _, s := range model.Services {
 		names = append(names, p.leaseOf(s.Name))
 		for _, m := range s.Volumes {
 			config := model.Volumes[m.Source]

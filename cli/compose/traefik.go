@@ -142,6 +142,9 @@ func (s *service) checkReplacedRouters(labels traefikLabels) {
 		if err != nil || slices.ContainsFunc(sites, func(at site) bool { return !isWritten[at.String()] }) {
 			s.fail("labels", "the ingress lines do not match Traefik's router %s; add the missing lines, or remove its labels", router)
 		}
+		for _, at := range sites {
+			s.warnOfPrefix(at)
+		}
 	}
 }
 
@@ -247,11 +250,17 @@ func (s *service) addRouter(routes map[site]convertedRoute, labels traefikLabels
 		routes[at] = route
 		line := s.nameGuardWorkloads(fmt.Sprintf("%s port=%s %s %s", at, port, route.tls, route.allow))
 		s.put("labels", "ingress", strings.Fields(line)...)
-		if at.path != "" {
-			s.warn("labels", "PathPrefix matches whole segments: /api matches /api/users, but not /apiary")
-		}
+		s.warnOfPrefix(at)
 	}
 	return nil
+}
+
+// warnOfPrefix names the requests that Traefik's router matches, but that a route leaves to another.
+func (s *service) warnOfPrefix(at site) {
+	if at.path != "" {
+		s.warn("labels", "unlike PathPrefix, the route %s matches whole segments, so it NEITHER SERVES NOR GUARDS paths such as %s.php; "+
+			"give those paths routes of their own", at, at.path)
+	}
 }
 
 // entryPointOf returns the options for a router's entry points. A router that names none is on all of them.

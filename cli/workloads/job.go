@@ -38,7 +38,7 @@ type jobFlags struct {
 
 	missing    []workload.Block // dependencies of the template that the cluster lacks
 	stopped    []string         // keys of those that were stopped
-	awaited    []workload.Block // both of these
+	awaited    []workload.Block // both of these, and the jobs among the other dependencies
 	project    *placedProject   // nil unless the template is a Compose service
 	ownProgram bool             // the job runs the template's program unchanged
 }

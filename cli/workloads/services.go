@@ -100,6 +100,7 @@ func (f *jobFlags) findDependencies(dependencies []workload.Block, specs map[str
 			f.missing = append(f.missing, block)
 		case specs[key].Replicas == 0 && specs[key].StoppedReplicas > 0:
 			f.stopped = append(f.stopped, key)
+		case specs[key].Job && specs[key].Replicas > 0 && specs[key].Schedule == "": // it may have failed, or still run
 		default:
 			continue
 		}

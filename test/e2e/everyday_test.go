@@ -51,11 +51,11 @@ services:
 		for _, cell := range n.Cells {
 			n.service(cell, project+"-db", 1)
 		}
-		n.prints(0, project+"\n", "run", "-f", file, "-p", project, "client", "busybox", "wget", "-qO-", "http://db")
+		n.prints(0, project+"\n", "-p", project, "run", "-f", file, "client", "busybox", "wget", "-qO-", "http://db")
 	}
 
 	n.prints(3, "port_min 80", "status", "low")
-	n.prints(1, "Read-only", "run", "-f", file, "-p", "red", "db", "busybox", "touch", "/data/new")
+	n.prints(1, "Read-only", "-p", "red", "run", "-f", file, "db", "busybox", "touch", "/data/new")
 	if got := n.run(cell, 7, "run", "-e", "A=a", image, "sh", "-c", "echo $A; printf b; sleep 2; printf c; exit 7"); got != "a\nbc" {
 		t.Errorf("run printed %q", got)
 	}

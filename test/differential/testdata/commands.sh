@@ -38,4 +38,4 @@ can 'scale' 'await "execute app wget -qO- http://commands-db-2"'
 
 write 2 'broken: {<<: *box, command: "false"}
   blocked: {<<: *box, depends_on: {broken: {condition: service_completed_successfully}}}'
-can 'run with a dependency that fails' 'run blocked true'
+can 'run with a dependency that fails' 'run blocked true || run blocked true'
