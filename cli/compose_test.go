@@ -3,6 +3,7 @@ package cli_test
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -154,6 +155,21 @@ func TestOneOffJobMayUseThePathsOfItsProject(t *testing.T) {
 			t.Errorf("%s takes the job for a service:\n%s", line, said)
 		}
 	}
+}
+
+func TestOneOffJobAwaitsTheHealthOfADeployedService(t *testing.T) {
+	h := newHabits(t, "healthcheck: {test: 'true'}")
+	h.write("compose.override.yaml", "services: {web: {depends_on: {db: {condition: service_healthy}}}}")
+	h.expect("run --keep web true", deploy.ExitNotRun, "was not deleted")
+
+	waits := func(key string) bool { return len(h.hosts.Held(key).DependsOn) > 0 }
+	if !slices.ContainsFunc(h.hosts.WorkloadKeys(), waits) {
+		t.Error("the job does not wait for db")
+	}
+}
+
+func TestAChangedProjectNameIsAnnounced(t *testing.T) {
+	newHabits(t, "").expect("-p my_app up -d", exit.OK, "calls this project my-app")
 }
 
 func TestUpAwaitsTheContainers(t *testing.T) {

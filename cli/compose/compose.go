@@ -129,6 +129,9 @@ func Open(o Options) (*Project, error) {
 	p.Name = NativeName(model.Name)
 	p.written = model.WithoutUnnecessaryResources() // a copy
 	p.LoadWarnings = len(p.Warnings)
+	if p.Name != model.Name {
+		p.warn(model.Name, "name", "the cluster calls this project "+p.Name+", so no other project may have that name")
+	}
 
 	normalizeVolumes(model)
 	p.disposable = p.disposableVolumes(model)

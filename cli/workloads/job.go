@@ -158,7 +158,7 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 		blocks = f.project.blocks
 		needed, _ := selectServices(project, blocks, []string{name}) // an unknown name is reported below
 		if !f.noDependencies {
-			f.findDependencies(slices.DeleteFunc(needed, func(b workload.Block) bool { return b.Name == name }), f.project.stored)
+			f.findDependencies(name, needed, f.project.stored)
 		}
 	case len(f.files.files) > 0:
 		_, err = loadKeys(a, f.files, func(block workload.Block) (draft, error) {

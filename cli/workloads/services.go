@@ -92,21 +92,31 @@ func selectServices(p *compose.Project, blocks []workload.Block, names []string)
 	return slices.DeleteFunc(slices.Clone(blocks), func(b workload.Block) bool { return !selected[b.Name] }), nil
 }
 
-// findDependencies notes which of a one-off job's dependencies are missing or stopped. specs holds the cluster's workloads.
-func (f *jobFlags) findDependencies(dependencies []workload.Block, specs map[string]*workload.Spec) {
-	for _, block := range dependencies {
+// findDependencies notes what a one-off job of the named service has to start and to await. needed holds that service and all of its
+// dependencies, and specs the cluster's workloads.
+func (f *jobFlags) findDependencies(name string, needed []workload.Block, specs map[string]*workload.Spec) {
+	for _, block := range needed {
 		switch key := deploy.KeyOf(specs, block.Name); {
+		case block.Name == name:
+			continue
 		case key == "":
 			f.missing = append(f.missing, block)
 		case specs[key].Replicas == 0 && specs[key].StoppedReplicas > 0:
 			f.stopped = append(f.stopped, key)
-		case specs[key].Job && specs[key].Replicas > 0 && specs[key].Schedule == "": // it may have failed, or still run
-		default:
+		case specs[key].Replicas == 0 || !needsMoreThanAStart(needed, block.Name):
 			continue
 		}
 
 		f.awaited = append(f.awaited, block)
 	}
+}
+
+// needsMoreThanAStart reports whether one of the services wants a dependency to be healthy or complete.
+func needsMoreThanAStart(services []workload.Block, dependency string) bool {
+	isStrict := func(d workload.Dependency) bool {
+		return d.Name == dependency && d.Condition != workload.ConditionStarted
+	}
+	return slices.ContainsFunc(services, func(b workload.Block) bool { return slices.ContainsFunc(b.Spec.DependsOn, isStrict) })
 }
 
 // startDependencies starts the stopped dependencies of a one-off job, and applies those that the cluster lacks.
