@@ -119,12 +119,6 @@ func (c *congestion) slack() time.Duration {
 	return min(c.minRTT, max(queueHigh-queue, 0))
 }
 
-// stall returns for how long a busy host tends to hold datagrams or acknowledgments back. Unlike a standing queue, that delays only
-// some datagrams of each round. The window covers this time too, as BBR's does for aggregated acknowledgments.
-func (c *congestion) stall() time.Duration {
-	return 2 * max(c.srtt-c.minRTT-c.queued()-queueHigh, 0)
-}
-
 // standing returns the number of datagrams allowed to queue, to absorb acknowledgment batching.
 func (c *congestion) standing() float64 { return 3 + math.Sqrt(c.rate)/4 }
 
