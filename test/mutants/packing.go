@@ -23,7 +23,7 @@ var packingMutants = []mutant{
 	{
 		name:  "packing-widens-the-window",
 		file:  "volumed/blockd/replica/batch.go",
-		edits: []edit{{"bytes += unpackedLength(operations)", "_ = unpackedLength(operations)"}},
+		edits: []edit{{"bytes += store.RecordSize(", "_ = store.RecordSize("}},
 		suite: suite{"volumed/blockd/replica", "TestTheWindowCounts"},
 	},
 }

@@ -243,8 +243,9 @@ func (r *Replica) hasRoom() bool {
 func (r *Replica) unappliedBytes() int64 {
 	bytes := r.store.BytesAfter(r.store.State.Index)
 	for e := range r.store.UnappliedEntries() {
-		operations := operationsOf(e)
-		bytes += unpackedLength(operations) - int64(len(operations))
+		if operations := operationsOf(e); isPacked(operations) {
+			bytes += store.RecordSize(batchHeaderSize+int(unpackedLength(operations))) - store.RecordSize(len(e.Data))
+		}
 	}
 	return bytes
 }

@@ -19,6 +19,7 @@ func startBusyCopy(seed uint64, linkRate int) (w *world, follower *cell) {
 	w.noScrubs = true
 	w.awaitRecovery()
 	owner := w.leader()
+	w.cells[1].linkRate = 10 * linkRate // on a link that reorders its messages, the other follower would fall behind too
 
 	var scatter func()
 	scatter = func() {

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
@@ -36,7 +35,7 @@ func newGreedyWorld() *greedyWorld {
 	write = func() {
 		began = g.now
 		ticket = 0
-		device.Write(extentOf(fmt.Sprint(g.now)), g.random.Int64N(busyExtents)*simExtentSize)
+		device.Write(randomBytes(simExtentSize), g.random.Int64N(busyExtents)*simExtentSize)
 		poll()
 	}
 	poll = func() {

@@ -46,7 +46,7 @@ func (w *world) watchLeases() {
 		}
 
 		for _, other := range w.cells {
-			if o := other.replica; o != nil && o.isLeader() && o.raft.BasicStatus().GetTerm() > r.device.term && other != owner {
+			if o := other.replica; o != nil && o.isLeader() && o.raft.BasicStatus().GetTerm() > r.AppliedTerm() {
 				w.failf("cell %d leads, while cell %d has a lease for %v", other.number, owner.number, r.lease-w.now)
 			}
 		}
