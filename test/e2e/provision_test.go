@@ -100,7 +100,7 @@ services:
 
 	p.write("app/www/index.html", "first\n")
 	p.shell(`cp "$(command -v busybox)" app; head -c 5000000 /dev/urandom >app/base`)
-	p.expect(1, "colloid apply -f compose.yaml", "apply --build")
+	p.expect(1, "colloid apply -f compose.yaml", "add --build")
 	p.shell("colloid apply -f compose.yaml --build --wait; colloid exec site-web/0 -- busybox true", "sending 3 of 3 layers")
 	p.awaitPage(0, "first")
 	p.shell("colloid apply -f compose.yaml --build", "sending 0 of 3 layers", "site-web unchanged")
