@@ -14,9 +14,9 @@ import (
 )
 
 var (
-	every = flag.Duration("every", 5*time.Minute, "interval of snapshots and backups in sync-backup-pgbench, and the length of each run")
-	idle  = flag.Int("idle", 19, "idle databases in sync-backup-pgbench")
-	scale = flag.Int("scale", 68, "size of the database in sync-backup-pgbench, in units of 15 MiB")
+	every       = flag.Duration("every", 5*time.Minute, "interval of snapshots and backups in sync-backup-pgbench, and the length of each run")
+	idle        = flag.Int("idle", 19, "idle databases in sync-backup-pgbench")
+	backupScale = flag.Int("backup-scale", 68, "size of the database in sync-backup-pgbench, in units of 15 MiB")
 )
 
 // backUpTo gives the first cell a destination, and makes a full backup.
@@ -91,7 +91,7 @@ func (b *bench) syncBackupPgbench() {
 	}
 
 	pgbench := client("pgbench", b.owner, 5432)
-	b.shell("%s -i -s %d -q 2>/dev/null", pgbench, *scale)
+	b.shell("%s -i -s %d -q 2>/dev/null", pgbench, *backupScale)
 
 	destination := must(os.MkdirTemp("", "colloid-backups-"))
 	defer os.RemoveAll(destination)
