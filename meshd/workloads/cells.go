@@ -68,15 +68,16 @@ func (c *cellView) runsOtherWorkloads() bool {
 
 // mode is the state of the local cell on which every decision depends.
 type mode struct {
-	booting, authoritative, mayStart bool
-	acts                             bool // runnerd takes commands, and its instances are known
-	stopsAll                         bool
+	booting, bootsAlone     bool
+	authoritative, mayStart bool
+	acts                    bool // runnerd takes commands, and its instances are known
+	stopsAll                bool
 }
 
 func (cs *cells) currentMode() mode {
 	self := cs.host.Self()
 	return mode{
-		booting: self.Booting, authoritative: self.Authoritative, mayStart: self.MayStart,
+		booting: self.Booting, bootsAlone: self.BootsAlone, authoritative: self.Authoritative, mayStart: self.MayStart,
 		acts:     cs.runner.works() && cs.runner.listed,
 		stopsAll: cs.isStopping() || self.Revoked || cs.host.Authority().Stopped(),
 	}
@@ -164,8 +165,8 @@ func (cs *cells) refreshMembers() {
 	if cs.distrustUntil != 0 {
 		cs.due = min(cs.due, cs.distrustUntil)
 	}
-	if self.Isolated {
-		// An isolated cell does not publish its suspicions, so no event reports them and it has to poll.
+	if self.Isolated || self.Booting {
+		// Such a cell publishes no suspicions, so no event reports that its peers stay silent, and it has to poll.
 		cs.due = min(cs.due, now.Add(time.Second))
 	}
 
@@ -196,6 +197,7 @@ func (cs *cells) updateMode() {
 
 	cs.mode = current
 	cs.cluster.Authoritative = current.authoritative
+	cs.cluster.BootsAlone = current.bootsAlone
 	cs.cluster.MayStart = current.mayStart && !current.stopsAll
 	for _, view := range cs.views.all {
 		cs.queue.enqueue(view)

@@ -77,10 +77,8 @@ func (l *leader) urgentMove() move {
 
 // destination returns the cell that should own the volume instead of this one, or 0.
 func (l *leader) destination() wire.CellID {
-	runner := l.host.Helper("runnerd")
-	runnerIsDown := runner.Expected && !runner.Working()
-	if runnerIsDown {
-		return 0 // the instances could not be stopped
+	if !l.volumes.CanStop(l.demand) {
+		return 0
 	}
 
 	target := l.target()

@@ -2,6 +2,7 @@ package search
 
 import (
 	"testing"
+	"time"
 
 	"colloid.net/internal/testenv"
 )
@@ -46,6 +47,14 @@ func TestADeployWhileAHostIsOffRaisesOneAlarm(t *testing.T) {
 	}
 	if err := alarms.repair(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestASpareThatBootsAloneStartsTheWholeProject(t *testing.T) {
+	testenv.Full(t)
+	c := parse(t, "shop on two-hosts with seed 5: power-cut home, wait 10ms, power-cut next for 20s")
+	if v := c.Run(nil); v.Err != nil || v.Downtime > 30*time.Second {
+		t.Errorf("got %+v, want every service back within 30 s of the boot", v)
 	}
 }
 
