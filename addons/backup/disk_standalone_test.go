@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 )
 
@@ -127,5 +128,18 @@ func TestStandaloneDifferencesSurviveRetention(t *testing.T) {
 
 	for _, b := range f.catalog().backups() {
 		f.expectRestorable(b.ID)
+	}
+}
+
+func TestAnUploadInProgressIsNoFailure(t *testing.T) {
+	f := newDatabaseFixture(t)
+	f.scatter(10, 2)
+	f.stalled = make(chan struct{})
+	defer f.finishUploads()
+
+	j := f.backUp(5 * time.Minute)
+	f.schedule.saved(j.Backup, j.failures[0], f.now)
+	if report := f.schedule.report(api.BackupIdle, f.now); report.Problem != "" {
+		t.Errorf("got the problem %q, want none", report.Problem)
 	}
 }

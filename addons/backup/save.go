@@ -112,7 +112,8 @@ func (j *job) save(ctx context.Context) (api.Backup, error) {
 		return j.Backup, j.uploadError()
 	}
 
-	cause := j.failures[0]
+	isFault := func(err error) bool { return !errors.Is(err, errUploading) }
+	cause := j.failures[max(0, slices.IndexFunc(j.failures, isFault))]
 	if len(j.failures) > 1 {
 		cause = fmt.Errorf("%w; %d more are missing", cause, len(j.failures)-1)
 	}

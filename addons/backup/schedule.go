@@ -409,7 +409,13 @@ func (s *schedule) report(state string, now time.Time) api.BackupHost {
 		report.OverdueProjects = strings.Join(projects, ", ")
 	}
 
-	err := cmp.Or(s.policyErr, s.listing.failure, s.saving.failure, s.maintenance.failure, s.completing.failure, s.reading.failure)
+	// An upload in progress has not failed. If it takes too long, its project becomes overdue.
+	incomplete := s.completing.failure
+	if errors.Is(incomplete, errUploading) {
+		incomplete = nil
+	}
+
+	err := cmp.Or(s.policyErr, s.listing.failure, s.saving.failure, s.maintenance.failure, incomplete, s.reading.failure)
 	if err != nil {
 		report.Problem = err.Error()
 	}
