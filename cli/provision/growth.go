@@ -179,6 +179,9 @@ func copyProgress(status *api.Status) (done, total uint64, isPending bool) {
 	hosts := len(slices.DeleteFunc(slices.Clone(status.SyncCells), isDown))
 
 	for _, v := range status.Volumes {
+		// An owner briefly has no lease while the voters change, and its copies cannot be compared then.
+		isPending = isPending || (v.State == api.VolumeStarting && v.Owner != "")
+
 		owner := slices.IndexFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == v.Owner && projects.IsCopy(v, r) })
 		if v.Replication != api.ReplicationSync || owner < 0 {
 			continue
