@@ -125,7 +125,7 @@ hosts and their settings, so keep it in version control.
 
 			a.Data("The cluster is ready. The current context is now %s.\n"+
 				"The cluster file is %s. Keep it in version control.\n"+
-				"Next, deploy a project with `colloid apply`.", name, c.path)
+				"Next, deploy a project with `colloid up -d`.", name, c.path)
 			return a.UpdateContexts(func(contexts *client.Contexts) error {
 				contexts.Current = name
 				return nil

@@ -21,7 +21,7 @@ const edgePolicy = "listen http :80\nlisten https :443\n"
 // databaseVolume is the volume group of the service db.
 const databaseVolume = "bakery-data-0"
 
-// exitReleaseFailed is the exit status of `colloid apply --wait` for a release that has failed.
+// exitReleaseFailed is the exit status of `colloid up --wait` for a release that has failed.
 const exitReleaseFailed = 3
 
 // story takes examples/bakery through its steps.
@@ -115,7 +115,7 @@ func (s *story) deploy(ctx context.Context, binaries string) error {
 	}
 
 	heading("1. Deploy examples/bakery/compose.yaml: a web shop with PostgreSQL, behind HTTPS")
-	return s.shell.colloid(ctx, 0, "apply", "--wait")
+	return s.shell.colloid(ctx, 0, "up", "--wait")
 }
 
 // copyProject gives the unchanged Compose file a directory with its variables.
@@ -240,7 +240,7 @@ func (s step) judge(m measurement) error {
 }
 
 func (s *story) update(ctx context.Context) error {
-	if err := s.shell.colloid(ctx, 0, "apply", "--set", "VERSION=2", "--wait"); err != nil {
+	if err := s.shell.colloid(ctx, 0, "up", "--set", "VERSION=2", "--wait"); err != nil {
 		return err
 	}
 	return s.bakery.checkVersion(ctx, 2)
@@ -293,7 +293,7 @@ func (s *story) cutPower(ctx context.Context) error {
 
 func (s *story) breakData(ctx context.Context) error {
 	narrate("The visitor now only reads, because a rollback would discard newer orders.")
-	return s.shell.colloid(ctx, exitReleaseFailed, "apply", "--set", "VERSION=3", "--wait")
+	return s.shell.colloid(ctx, exitReleaseFailed, "up", "--set", "VERSION=3", "--wait")
 }
 
 func (s *story) rollBack(ctx context.Context) error {

@@ -218,8 +218,8 @@ func (c consoleFixture) useTerminal() {
 	prints("#")
 	c.tab.typeLine("trap '' HUP TERM; echo $$ > /data/shell")
 	c.inShop("test -s /data/shell")
-	c.tab.visit("workloads/shop-db")
-	c.tab.illustrate("console-workload.png")
+	c.tab.visit("projects/shop", "shop-data-0")
+	c.tab.illustrate("console-project.png")
 	c.inShop("! kill -0 $(cat /data/shell)")
 }
 

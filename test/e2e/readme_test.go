@@ -77,7 +77,7 @@ func TestReadmeExampleWorks(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "compose.yaml")
 	s.check(os.WriteFile(file, []byte(project), 0o600))
 
-	s.run(s.Cells[0], 0, "apply", "-f", file, "--wait")
+	s.run(s.Cells[0], 0, "up", "-f", file, "--wait")
 	if volumes := s.run(s.Cells[0], 0, "volumes"); !strings.Contains(volumes, " sync ") {
 		t.Errorf("the volume is not synchronous:\n%s", volumes)
 	}

@@ -119,7 +119,7 @@ func (s tutorial) visitDuringFaults() {
 	defer stop()
 
 	time.Sleep(calm)
-	update := incident{time.Now(), "colloid apply updates the container"}
+	update := incident{time.Now(), "colloid up updates the container"}
 	s.follow(0, "echo RELEASE=2", "counter-web updated")
 	time.Sleep(calm)
 
