@@ -3,6 +3,7 @@ package search
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"colloid.net/meshd/cell"
 )
@@ -19,8 +20,13 @@ type exception struct {
 var exceptions = []exception{
 	{"A service that cannot run on its host stays there while", down, (*judge).isHeldBySharedVolume},
 	{"A new version of a service with volumes stays", down, (*judge).isUnprovenWhereItCrashes},
+	{"A working host hands a volume only to", down | undrained, (*judge).isBehindCutLink},
 	{"A new synchronous volume needs", down, (*judge).lacksHostsForNewVolume},
+	{"If a host dies while it creates a volume", down, (*judge).hasLostCreator},
 	{"While a host's runnerd or meshd is down", down | outdated | undrained, (*judge).cannotBeStopped},
+	{"While a host's runnerd or meshd is down", outdated, (*judge).isUnwatchedJob},
+	{"If meshd stops on a host that", down, (*judge).hasLostMeshdOnBadHost},
+	{"A service that begins to crash", down, (*judge).crashesDuringUpdate},
 	{"A host that starts while no other host answers", down | outdated | undrained, (*judge).bootsAlone},
 	{"A release stops if", outdated, (*judge).hasFailedOnBadHost},
 }
@@ -46,12 +52,20 @@ func (j *judge) findException(s *service, seen symptom) string {
 	return ""
 }
 
-// crashingOwner returns the host that has mounted a service's volumes, if the service crashes there. Otherwise it returns nil.
-func (j *judge) crashingOwner(s *service) *host {
+// ownerOf returns the host that has mounted a service's volumes, or nil.
+func (j *judge) ownerOf(s *service) *host {
 	for _, h := range j.hosts {
-		if s.hasVolumes() && h.has("crash-"+s.name) && h.ServesVolume(s.spec.VolumeGroup(s.key, 0)) {
+		if s.hasVolumes() && h.ServesVolume(s.spec.VolumeGroup(s.key, 0)) {
 			return h
 		}
+	}
+	return nil
+}
+
+// crashingOwner returns that host if the service crashes there. Otherwise it returns nil.
+func (j *judge) crashingOwner(s *service) *host {
+	if owner := j.ownerOf(s); owner != nil && owner.has("crash-"+s.name) {
+		return owner
 	}
 	return nil
 }
@@ -65,7 +79,18 @@ func (j *judge) isHeldBySharedVolume(s *service) bool {
 
 func (j *judge) isUnprovenWhereItCrashes(s *service) bool {
 	r := j.records[s]
-	return r != nil && j.crashingOwner(s) != nil && s.images[r.lastGood] != s.spec.Image
+	if r == nil { // a first version that cannot be launched may simply name a missing program
+		owner := j.ownerOf(s)
+		return owner != nil && owner.has("cannot-launch")
+	}
+	return j.crashingOwner(s) != nil && s.images[r.lastGood] != s.spec.Image
+}
+
+// isBehindCutLink reports whether a service cannot stay with the owner of its volumes, which has no link to a host that could take it.
+func (j *judge) isBehindCutLink(s *service) bool {
+	owner := j.ownerOf(s)
+	suits := func(h *host) bool { return h.canStart(s) && !h.isDrained && j.hasUsableDisk(h, s) }
+	return owner != nil && j.isInQuorum(owner) && !suits(owner) && !slices.ContainsFunc(j.peersOf(owner), suits)
 }
 
 func (j *judge) lacksHostsForNewVolume(s *service) bool {
@@ -73,13 +98,44 @@ func (j *judge) lacksHostsForNewVolume(s *service) bool {
 	return s.hasVolumes() && j.records[s] == nil && !slices.ContainsFunc(j.hosts, hasPartner)
 }
 
+func (j *judge) hasLostCreator(s *service) bool {
+	creator := j.firstHost[s]
+	return s.hasVolumes() && j.records[s] == nil && creator != nil && !creator.Up()
+}
+
 // cannotBeStopped reports whether a service still runs on a host without runnerd or meshd, or another user of its volumes does.
+// Such a host cannot tell that a container has exited, so its volumes stay mounted even then.
 func (j *judge) cannotBeStopped(s *service) bool {
+	if owner := j.crashingOwner(s); owner != nil && owner.has("kill-runnerd") {
+		return true
+	}
+
 	return slices.ContainsFunc(j.services, func(user *service) bool {
 		isInTheWay := user == s || (s.hasVolumes() && user.spec.Group == s.spec.Group)
 		runsOn := func(h *host) bool { return (h.has("kill-runnerd") || !h.Up()) && h.Serving(user.key) != 0 }
 		return isInTheWay && slices.ContainsFunc(j.hosts, runsOn)
 	})
+}
+
+// isUnwatchedJob reports whether a job of an update was started on a host that has since lost its runnerd.
+func (j *judge) isUnwatchedJob(s *service) bool {
+	hasLostIt := func(h *host) bool { return h.Node == j.lastHost[s] && h.has("kill-runnerd") }
+	return s.spec.Job && slices.ContainsFunc(j.hosts, hasLostIt)
+}
+
+// hasLostMeshdOnBadHost reports whether meshd was killed on the project's host, which has a full disk or has booted without runnerd.
+func (j *judge) hasLostMeshdOnBadHost(*service) bool {
+	home := j.hosts[0]
+	killsMeshd := func(e Event) bool { return e.Verb == "kill-meshd" && j.host(e.Host) == home }
+	isStuck := home.has("half-boot") || (home.has("full-disk") && !home.Up())
+	return isStuck && slices.ContainsFunc(j.events, killsMeshd)
+}
+
+// crashesDuringUpdate excuses the first half minute in which an update of a service crashes on its host.
+func (j *judge) crashesDuringUpdate(s *service) bool {
+	r := j.records[s]
+	crashes := func(h *host) bool { return h.Node == j.lastHost[s] && h.has("crash-"+s.name) }
+	return r != nil && r.excused < 30*time.Second && slices.ContainsFunc(j.hosts, crashes)
 }
 
 // bootsAlone reports whether the host that has the casting vote has heard no other since its meshd started.
@@ -96,9 +152,13 @@ func (j *judge) hasFailedOnBadHost(s *service) bool {
 	return !isGood && j.struck[s] == s.revisions[applied]
 }
 
-// noteFailure remembers that a revision has failed on a host, if that host cannot run the service.
+// noteFailure remembers that a revision has failed on a host, if that host cannot run the service, or if the database that
+// the service needs is on a host that cannot run it.
 func (j *judge) noteFailure(h *host, key string, revision uint64) {
-	if s := j.serviceByKey(key); !h.canStart(s) && revision == s.spec.InstanceDigest() {
+	s, db := j.serviceByKey(key), j.service("db")
+	owner := j.ownerOf(db)
+	lacksDatabase := s.needsDatabase() && owner != nil && !owner.canStart(db)
+	if (!h.canStart(s) || lacksDatabase) && revision == s.spec.InstanceDigest() {
 		j.struck[s] = revision
 	}
 }

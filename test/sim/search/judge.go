@@ -1,6 +1,7 @@
 package search
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -41,10 +42,12 @@ type Verdict struct {
 // judge watches a cluster as its users would. It asks the simulated hosts, and never meshd, whether a service works.
 type judge struct {
 	*cluster
-	events  []Event
-	alarms  *alarmWatch // nil unless there is a single event
-	records map[*service]*record
-	struck  map[*service]uint64 // see noteFailure
+	events    []Event
+	alarms    *alarmWatch // nil unless there is a single event
+	records   map[*service]*record
+	struck    map[*service]uint64    // see noteFailure
+	firstHost map[*service]*sim.Node // that has made a decision about the service
+	lastHost  map[*service]*sim.Node // that has started an update of it
 }
 
 // record is what the judge has seen of a service since it first served.
@@ -100,6 +103,8 @@ func (c Case) setUp(trace func(string)) (*judge, error) {
 	}
 
 	j := &judge{cluster: cluster, records: map[*service]*record{}, struck: map[*service]uint64{}}
+	j.firstHost = map[*service]*sim.Node{}
+	j.lastHost = map[*service]*sim.Node{}
 	j.watch()
 	if err := j.deploy(c.Events); err != nil {
 		return nil, err
@@ -165,8 +170,14 @@ func (j *judge) visit(*sim.World) error {
 }
 
 // noteDecision postpones the rest. A program that can run nowhere is rightly tried again and again.
-func (j *judge) noteDecision(_ *sim.World, _ *sim.Node, key string, _ schema.EndpointState, _ decide.Step) error {
-	if j.couldServe(j.serviceByKey(key)) {
+func (j *judge) noteDecision(_ *sim.World, n *sim.Node, key string, _ schema.EndpointState, step decide.Step) error {
+	s := j.serviceByKey(key)
+	j.firstHost[s] = cmp.Or(j.firstHost[s], n)
+	if step.Action == decide.Start && step.Record.Digest != s.revisions[0] {
+		j.lastHost[s] = n
+	}
+
+	if j.couldServe(s) {
 		j.expectActivity(0)
 	}
 	return nil
@@ -176,6 +187,12 @@ func (j *judge) noteDecision(_ *sim.World, _ *sim.Node, key string, _ schema.End
 func (j *judge) couldServe(s *service) bool {
 	// The previous version must not meet data that a bad release has written, and a job is never rolled back.
 	if s.isBroken && (s.hasVolumes() || s.spec.Job) {
+		return false
+	}
+
+	// A second bad release does not end that, even if only its migration is bad.
+	isBroken := func(other *service) bool { return other.isBroken }
+	if s.wasBroken && s.hasVolumes() && slices.ContainsFunc(j.dependenciesOf(s), isBroken) {
 		return false
 	}
 	if s.needsDatabase() && !j.couldServe(j.service("db")) {

@@ -28,6 +28,7 @@ type service struct {
 	revisions []uint64 // the instance digests that were applied, oldest first
 	images    []string // of those revisions
 	isBroken  bool     // spec has a program that crashes on every host
+	wasBroken bool     // so has this version or an earlier one
 }
 
 // converted holds the result of convert for each project, which all cases share.
@@ -92,4 +93,5 @@ func (s *service) setVersion(version int, isBroken bool) {
 
 	s.spec.Image = fmt.Sprintf("%s:%d", image, version)
 	s.isBroken = isBroken
+	s.wasBroken = s.wasBroken || isBroken
 }
