@@ -126,7 +126,8 @@ func (c *change) reportRedundancy(ctx context.Context) {
 	case err != nil:
 		c.app.Talk("stopped waiting for the volumes: %v\n  The hosts go on copying them, and `colloid status` shows the progress.", err)
 		return
-	case status.HasAlarm(api.AlarmVolumeUnavailable): // a new host does not replace a promotion
+	case status.HasAlarm(api.AlarmVolumeUnavailable), status.HasAlarm(api.AlarmCellDead):
+		// A new host does not replace a promotion, and may itself have died during the copy.
 		client.PrintAlarms(c.app.Errors, status)
 	}
 

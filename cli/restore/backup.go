@@ -236,6 +236,13 @@ func selectProject(b api.Backup, cell string, saved []api.BackupDefinition, proj
 		return nil, fmt.Errorf("backup %s has no project %.80q\n  For a single volume, use `colloid volumes restore`.", b.ID, project)
 	}
 
+	for _, name := range b.Missing {
+		if firstUser(users, name) != "" {
+			p.warnings = append(p.warnings, fmt.Sprintf("warning: backup %s lacks volume %s, which is NOT restored\n"+
+				"  Choose another backup with --from.", b.ID, name))
+		}
+	}
+
 	if len(behind) > 0 {
 		p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s is restored as a MIXTURE of releases, "+
 			"because its last release had not reached %s\n"+

@@ -371,6 +371,9 @@ func (r *restoreRun) planSelection(w *work, p *selection, now cluster) error {
 	}
 	if planned.IsEmpty() {
 		r.app.Talk("  keep %s, which has nothing to restore", p.Project)
+		for _, line := range p.warnings {
+			r.app.Talk("  %s", output.Printable(line))
+		}
 		w.unchanged = append(w.unchanged, p.Project)
 		return nil
 	}

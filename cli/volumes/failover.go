@@ -167,6 +167,9 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 		return "the writes that only the other host has are set aside on that host"
 	case c.isSynchronous() && c.Factor == 2:
 		return c.describePairLoss(successor)
+	case successor.Stale:
+		// Damage to the last seconds of a log looks like a power cut to the replica itself.
+		return c.describeRescue("its replica lacks acknowledged writes, and if damage has caused that, it can mix old and new data")
 	case c.Replication == api.ReplicationSync:
 		return "without a majority, this loses any writes that only the missing hosts have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:

@@ -10,12 +10,13 @@ import (
 )
 
 // statusWith returns a cluster with one volume. Each letter is a host whose replica is current, being copied (learner) or down.
+// The host x is current, but drained.
 func statusWith(hosts, failover string) *api.Status {
 	status := new(api.Status)
 	v := api.VolumeStatus{Name: "db-0", Replication: api.ReplicationSync, State: api.VolumeOK, Factor: len(hosts), Failover: failover}
 	for i, state := range hosts {
 		id := fmt.Sprint(i)
-		status.Cells = append(status.Cells, api.CellInfo{ID: id, State: api.MemberAlive, Unreached: state == 'd'})
+		status.Cells = append(status.Cells, api.CellInfo{ID: id, State: api.MemberAlive, Unreached: state == 'd', Drained: state == 'x'})
 		status.SyncCells = append(status.SyncCells, id)
 		v.Replicas = append(v.Replicas, api.VolumeReplica{Cell: id, Member: true, Voter: state != 'l', Current: state != 'd', HasData: true})
 	}
@@ -35,6 +36,8 @@ func TestRedundancyCountsOnlyCompleteCopies(t *testing.T) {
 		{"cl", "none", true, "One copy", "Wait"},
 		{"cd", "quorum", true, "One copy", "Bring"},
 		{"cc", "none", true, "Two copies, manual failover", "witness"},
+		{"cx", "quorum", true, "Two copies, manual failover", "uncordon"},
+		{"ccx", "quorum", true, "Three copies, automatic failover", ""},
 		{"ccl", "quorum", true, "Two copies, automatic failover", "Wait"},
 		{"ccd", "quorum", true, "Two copies, manual failover", "Bring"},
 		{"ccc", "quorum", false, "Three copies, automatic failover", "Set up backups"},

@@ -195,6 +195,7 @@ func (c *Controller) peerAlarms(self wire.CellID, raise func(api.Alarm)) {
 			different = append(different, name)
 		case p == nil || c.own.VXLAN || !c.host.Helper("bpfd").Working():
 			// There is no handshake to judge: the cell is no peer, VXLAN has none, or bpfd's reports are stale.
+		case c.host.Self().Booting: // the peer is known only from the saved state, and may be off
 		case now.Sub(p.since) > handshakeGrace && (!p.hasHandshake || now.Sub(p.handshake) > handshakeMaxAge):
 			down = append(down, name)
 		}

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -253,6 +254,7 @@ func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 	reply.Next = &due[c.problems[request.Webhook].failures%len(due)]
 	if !reply.Next.Cleared { // the record of a cleared one has the names already
 		reply.Next.Text = c.withHostnames(reply.Next.Text)
+		reply.Next.Hint = c.hintWithHostnames(reply.Next.Hint)
 	}
 
 	return reply
@@ -297,6 +299,15 @@ func untold(raised, told map[string]record) (ids []string) {
 func (c *Controller) notification(id string, r record) api.Notification {
 	cluster := fmt.Sprintf("%016x", c.host.Self().Cluster)
 	return api.Notification{ID: id, Code: r.code, Cluster: cluster, Severity: r.severity, Host: r.host, Text: r.text, Hint: r.hint}
+}
+
+// hintWithHostnames is like withHostnames, but leaves the commands between backquotes as they must be typed.
+func (c *Controller) hintWithHostnames(hint string) string {
+	parts := strings.Split(hint, "`")
+	for i := 0; i < len(parts); i += 2 {
+		parts[i] = c.withHostnames(parts[i])
+	}
+	return strings.Join(parts, "`")
 }
 
 // withHostnames adds the host name to each cell ID in a text, since the reader has no list of cells at hand.

@@ -353,7 +353,7 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return "the only reachable replica lacks writes that the other host has acknowledged", r.triage.recoveryHint()
 	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
 		return "every reachable replica lacks acknowledged writes, " +
-			"perhaps because its host was restored from a backup", r.triage.recoveryHint()
+			"perhaps because its host was restored from a backup, or its log is damaged", r.triage.recoveryHint()
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
 		return "the owner is down, and no_failover is set", "Bring the owner back, or force a failover with `" +
 			cmdline.Format("colloid volumes promote %s", r.name) + "`."

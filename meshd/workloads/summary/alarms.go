@@ -79,7 +79,8 @@ func shortfallHint(w *api.WorkloadStatus) string {
 	switch w.State {
 	case api.WorkloadUnsatisfied:
 		return "Change the workload or the hosts, " +
-			"so that a host can run it. `" + cmdline.Format("colloid explain %s", name) + "` compares the hosts."
+			"so that a host can run it. A drained host takes work again after `colloid cells uncordon HOST`. `" +
+			cmdline.Format("colloid explain %s", name) + "` compares the hosts."
 	case api.WorkloadInvalid:
 		return "Upgrade all hosts to the same version of Colloid, or apply the workload again."
 	}
