@@ -81,12 +81,14 @@ func (n *Node) specInEffect(key string) *workload.Spec {
 type probations struct {
 	// minReady is the shortest min_ready that was written with each digest, of which it is no part.
 	minReady map[uint64]time.Duration
+	// good is the digest of the last good revision, by the key of its record.
+	good map[string]uint64
 }
 
 // checkProbation verifies that a revision neither counts as good nor replaces a working instance before it has been ready
 // for min_ready.
 func checkProbation() *Checker {
-	p := &probations{minReady: map[uint64]time.Duration{}}
+	p := &probations{minReady: map[uint64]time.Duration{}, good: map[string]uint64{}}
 	return &Checker{Name: "PROBATION", Write: p.write, Decided: p.decided}
 }
 
@@ -121,6 +123,7 @@ func (p *probations) write(w *World, n *Node, record *wire.Record) error {
 	hasPassed := func(i *instance) bool { return i.id.Digest == digest && (i.hasSucceeded || p.hasLasted(i)) }
 	for key, instances := range w.started {
 		if schema.RolloutKey(schema.WorkloadName(key), schema.RolloutGood) == string(record.Name) && slices.ContainsFunc(instances, hasPassed) {
+			p.good[string(record.Name)] = digest
 			return nil
 		}
 	}
@@ -142,7 +145,10 @@ func (p *probations) decided(w *World, n *Node, key string, _ schema.EndpointSta
 		if spec := n.specInEffect(key); spec != nil && spec.EveryCell { // the machine identifies the replica
 			isAnother = i.node == n && (i.id.Slot != old.Slot || !isMove)
 		}
-		if isAnother && (isMove || p.hasLasted(i)) {
+
+		// The last good revision has passed before. It replaces an instance that must move, and whose signature is retired.
+		isLastGood := i.id.Digest == p.good[schema.RolloutKey(schema.WorkloadName(key), schema.RolloutGood)]
+		if isAnother && (isMove || isLastGood || p.hasLasted(i)) {
 			return nil
 		}
 	}

@@ -13,8 +13,8 @@ func TestCasesThatFoundBugs(t *testing.T) {
 	for bug, line := range map[string]string{
 		"a database stays where it crashes":               "shop on three-hosts with seed 1: crash-db next, wait 1s, drain home for 10s",
 		"services excuse each other's failure to launch":  "blog on three-hosts with seed 1: cannot-launch next, wait 1s, drain home",
-		"a restarted container makes way for a bad one":   "shop on three-hosts with seed 1: restart-web, wait 2s, bad-web",
-		"a retired restart leaves nothing to restore":     "shop on three-hosts with seed 1: restart-web, wait 2s, bad-web, wait 40s, drain home",
+		"a restarted container makes way for a bad one":   "shop on three-hosts with seed 1: restart-web, wait 7s, bad-web",
+		"a retired restart leaves nothing to restore":     "shop on three-hosts with seed 1: restart-web, wait 7s, bad-web, wait 40s, drain home",
 		"a retired release leaves nothing to restore":     "shop on three-hosts with seed 1: release, wait 12s, bad-web, wait 40s, power-cut home",
 		"a host without runnerd holds up another's start": "blog on three-hosts with seed 732: half-boot home, wait 7.6s, release-all",
 		"a new version stays where nothing can launch":    "blog on three-hosts with seed 15: release-db, wait 3.6s, cannot-launch home",
