@@ -148,7 +148,8 @@ func (p *probations) decided(w *World, n *Node, key string, _ schema.EndpointSta
 
 		// The last good revision has passed before. It replaces an instance that must move, and whose signature is retired.
 		isLastGood := i.id.Digest == p.good[schema.RolloutKey(schema.WorkloadName(key), schema.RolloutGood)]
-		if isAnother && (isMove || isLastGood || p.hasLasted(i)) {
+		needsNoProbation := isMove || isLastGood
+		if isAnother && (needsNoProbation || p.hasLasted(i)) {
 			return nil
 		}
 	}

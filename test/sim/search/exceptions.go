@@ -89,8 +89,12 @@ func (j *judge) isUnprovenWhereItCrashes(s *service) bool {
 // isBehindCutLink reports whether a service cannot stay with the owner of its volumes, which has no link to a host that could take it.
 func (j *judge) isBehindCutLink(s *service) bool {
 	owner := j.ownerOf(s)
+	if owner == nil || !j.isInQuorum(owner) {
+		return false
+	}
+
 	suits := func(h *host) bool { return h.canStart(s) && !h.isDrained && j.hasUsableDisk(h, s) }
-	return owner != nil && j.isInQuorum(owner) && !suits(owner) && !slices.ContainsFunc(j.peersOf(owner), suits)
+	return !suits(owner) && !slices.ContainsFunc(j.peersOf(owner), suits)
 }
 
 func (j *judge) lacksHostsForNewVolume(s *service) bool {
@@ -100,7 +104,8 @@ func (j *judge) lacksHostsForNewVolume(s *service) bool {
 
 func (j *judge) hasLostCreator(s *service) bool {
 	creator := j.firstHost[s]
-	return s.hasVolumes() && j.records[s] == nil && creator != nil && !creator.Up()
+	hasNewVolumes := s.hasVolumes() && j.records[s] == nil
+	return hasNewVolumes && creator != nil && !creator.Up()
 }
 
 // cannotBeStopped reports whether a service still runs on a host without runnerd or meshd, or another user of its volumes does.
