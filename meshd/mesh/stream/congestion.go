@@ -29,8 +29,8 @@ const (
 	drainGain         = 0.4
 	// pacingQuantum is the time covered by one burst. A wakeup per datagram would be too expensive.
 	pacingQuantum = 500 * time.Microsecond
-	// catchUpMin and catchUpMax clamp the sending time, half an RTT, that may be recovered after a late timer.
-	catchUpMin = 4 * time.Millisecond
+	// catchUpMax is the most sending time that is recovered after a late timer. Lost time would lower the next estimate of the rate,
+	// and so the next pace, again and again. The window bounds the burst.
 	catchUpMax = 25 * time.Millisecond
 	// lossHeavy is the loss rate that indicates congestion. It is measured over at least lossSpan datagrams and half a
 	// window.
@@ -120,7 +120,7 @@ func (c *congestion) sent(now clock.Instant, s *sample, inFlight int) {
 	if rate := c.pacingRate(); rate > 0 {
 		earliest := now
 		if c.paced { // catch up after a late timer
-			earliest = now.Add(-max(min(c.minRTT/2, catchUpMax), catchUpMin))
+			earliest = now.Add(-catchUpMax)
 		}
 		c.nextSend = max(c.nextSend, earliest).Add(time.Duration(1e9 / rate))
 		c.paced = c.paced && c.nextSend < now
@@ -341,7 +341,7 @@ func (c *congestion) product() float64 { return c.rate * c.minRTT.Seconds() }
 
 func (c *congestion) setWindow(n int) {
 	quantum := min(c.rate*pacingQuantum.Seconds(), 256)
-	target := c.rate*(c.minRTT+c.slack()).Seconds() + 3*quantum + c.standing()
+	target := c.rate*(c.minRTT+c.slack()+c.stall()).Seconds() + 3*quantum + c.standing()
 	if c.ceiling != 0 {
 		target = min(target, c.ceiling)
 	}

@@ -76,6 +76,7 @@ type place struct {
 type noise struct {
 	every, atMost time.Duration // maximum run time and stall time
 	cost          time.Duration // CPU time per datagram
+	tick          time.Duration // resolution of the timers, or 0 if they are exact
 	from, until   clock.Instant // the next stall
 	free          clock.Instant
 	waiting       []flight // events deferred by a stall
@@ -236,6 +237,9 @@ func (b *bench) arm(p *place) {
 	}
 
 	at := max(deadline, b.now)
+	if tick := clock.Instant(p.noise.tick); tick > 0 && at > b.now {
+		at += 2*tick - at%tick // Linux rounds up, and adds a tick
+	}
 	if p.armed != 0 && p.armed <= at {
 		return
 	}

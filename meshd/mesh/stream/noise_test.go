@@ -46,3 +46,21 @@ func TestBusyHostsStayFast(t *testing.T) {
 		})
 	}
 }
+
+// Small virtual machines lose their CPU for longer than a round trip, and may have coarse timers.
+func TestTheRateDoesNotCollapseOnSlowHosts(t *testing.T) {
+	const cost = 200 * time.Microsecond // allows 5.4 MB/s
+	for name, c := range map[string]struct {
+		noise noise
+		want  float64 // MB/s
+	}{
+		"coarse timers":    {noise{cost: cost, tick: 10 * time.Millisecond}, 2},
+		"a third of a CPU": {noise{cost: cost, tick: 4 * time.Millisecond, every: 10 * time.Millisecond, atMost: 20 * time.Millisecond}, 0.3},
+	} {
+		got := noisyThroughput(t, 1, link{delay: 5 * time.Millisecond}, c.noise, 6<<20) / 1e6
+		t.Logf("%s: %.2f MB/s", name, got)
+		if got < c.want {
+			t.Errorf("%s: %.2f MB/s, want %.1f", name, got, c.want)
+		}
+	}
+}

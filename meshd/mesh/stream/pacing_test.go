@@ -16,7 +16,7 @@ func (c *congestion) leaving(now clock.Instant) (count int) {
 	return count
 }
 
-// After a late timer the sender catches up by at most half an RTT or 25 ms. Idle or window-limited time earns no
+// After a late timer the sender catches up by at most 25 ms. Idle or window-limited time earns no
 // credit.
 // Covers: F151.
 func TestPacingCatchesUpAfterLateTimer(t *testing.T) {
@@ -32,7 +32,7 @@ func TestPacingCatchesUpAfterLateTimer(t *testing.T) {
 		{"in time", 50 * time.Millisecond, 0, true, 5, 6},
 		{"late by 3 ms", 50 * time.Millisecond, 3 * time.Millisecond, true, 35, 36},
 		{"late by 1 s", 50 * time.Millisecond, time.Second, true, 255, 256},
-		{"late on a short path", time.Millisecond, time.Second, true, 45, 46},
+		{"late on a short path", time.Millisecond, time.Second, true, 255, 256},
 		{"nothing to send for 1 s", 50 * time.Millisecond, time.Second, false, 6, 6},
 	} {
 		t.Run(c.name, func(t *testing.T) {

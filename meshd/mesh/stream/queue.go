@@ -119,6 +119,15 @@ func (c *congestion) slack() time.Duration {
 	return min(c.minRTT, max(queueHigh-queue, 0))
 }
 
+// stall returns for how long a busy host tends to hold datagrams or acknowledgments back. Unlike a standing queue, that delays only
+// some datagrams of each round. The window covers this time too, as BBR's does for aggregated acknowledgments.
+//
+// Delays of up to a round trip do not count. slack covers those, and a queue that has just drained causes them too.
+func (c *congestion) stall() time.Duration {
+	delay := c.srtt - c.minRTT - c.queued()
+	return 2 * max(delay-max(c.minRTT, queueHigh), 0)
+}
+
 // standing returns the number of datagrams allowed to queue, to absorb acknowledgment batching.
 func (c *congestion) standing() float64 { return 3 + math.Sqrt(c.rate)/4 }
 
