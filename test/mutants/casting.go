@@ -106,7 +106,7 @@ var castingMutants = []mutant{
 	},
 	{
 		name:  "casting-ticket-is-never-retired",
-		file:  "volumed/blockd/replica/replica.go",
+		file:  "volumed/blockd/replica/election.go",
 		edits: []edit{{"r.renewal.retire()", ""}},
 		suite: suite{"volumed/blockd/replica", "TestARestoredWinner"},
 	},

@@ -74,7 +74,7 @@ var mutants = []mutant{
 	// Replication of synchronous volumes.
 	{
 		name: "blockd-cut-off-leader-renews-lease",
-		file: "volumed/blockd/replica/replica.go",
+		file: "volumed/blockd/replica/election.go",
 		edits: []edit{{
 			"r.raft.Tick()\n",
 			"r.raft.Tick()\nr.lease = r.now() + leaseTime\n",
@@ -192,7 +192,7 @@ var mutants = []mutant{
 	},
 	{
 		name:  "thin-full-disk-stops-replica",
-		file:  "volumed/blockd/replica/replica.go",
+		file:  "volumed/blockd/replica/persist.go",
 		edits: []edit{{"store.IsFull(err)", "false"}},
 		suite: suite{"volumed/blockd/replica", "TestAStarvedFollowerWaits"},
 	},
@@ -382,7 +382,7 @@ var mutants = []mutant{
 	},
 	{
 		name:  "sick-cancelled-copy-stays-on-disk",
-		file:  "volumed/blockd/replica/replica.go",
+		file:  "volumed/blockd/replica/persist.go",
 		edits: []edit{{"r.store.SavedMixedUntil() == mixedUnknown", "false"}},
 		suite: suite{"volumed/blockd/replica", "TestAReplicaThatTurnsOutToNeedNoCopy"},
 	},
