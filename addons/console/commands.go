@@ -70,9 +70,9 @@ func (s *server) logs(w http.ResponseWriter, r *http.Request) {
 
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	out := flushingWriter{w}
-	_, _ = out.Write(nil) // send the header
-	command := s.command(r.Context(), slices.Concat([]string{"logs"}, mode, []string{"--timestamps", "--", r.PathValue("key")})...)
+	fmt.Fprintln(out) // Firefox hands a response to the page only once its body has begun
 
+	command := s.command(r.Context(), slices.Concat([]string{"logs"}, mode, []string{"--timestamps", "--", r.PathValue("key")})...)
 	command.Stdout, command.Stderr = out, out
 	if err := command.Run(); command.ProcessState == nil {
 		fmt.Fprintln(out, err)

@@ -81,7 +81,7 @@ async function read(stream, response) {
   for (let lines = [], rest = '', chunk; !(chunk = await reader.read()).done;) {
     const texts = (rest + chunk.value).split('\n');
     rest = texts.pop();
-    stream.lines = lines = lines.concat(texts.slice(-linesMax).map(text => parse(text, stream.isProject))).slice(-linesMax);
+    stream.lines = lines = lines.concat(texts.filter(Boolean).slice(-linesMax).map(text => parse(text, stream.isProject))).slice(-linesMax);
     store.changed();
     await sleep(100); // backpressure keeps the page responsive during a flood
   }
