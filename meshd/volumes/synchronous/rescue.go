@@ -138,6 +138,8 @@ func (t triage) failureHint(cell wire.CellID) string {
 		return t.freeHint(cell) + ". The replica then catches up by itself."
 	case s.Closed:
 		return "Check that host's disk. The replica resumes by itself once the disk works."
+	case s.ShortCell != 0: // the owner's writes may be waiting for the disk of another host
+		return t.freeHint(wire.CellID(s.ShortCell)) + "."
 	}
 	return "Fix that problem, or drain the host."
 }

@@ -64,12 +64,18 @@ func TestStatusSaysHowMuchToFreeOnEachHost(t *testing.T) {
 
 	owner := c.status(1, 1, 1, 2, 3)
 	owner.ShortCell = 3
+	owner.Problem = "writes wait for disk space"
 	c.c.HelperStatus(owner)
 	c.wait(time.Second)
 
 	want := fmt.Sprintf("Free 1700 MiB on %v, 34 MiB on %v.", wire.CellID(2), wire.CellID(3))
 	if hint := c.alarm(api.AlarmVolumeCannotGrow).Hint; !strings.HasPrefix(hint, want) {
 		t.Errorf("the hint is %q, want %q", hint, want)
+	}
+
+	// The owner reports the problem, but its own disk is not the full one.
+	if hint := c.alarm(api.AlarmVolumeReplicaFailing).Hint; !strings.Contains(hint, wire.CellID(3).String()) {
+		t.Errorf("the hint %q does not name the full host", hint)
 	}
 }
 
