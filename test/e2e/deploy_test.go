@@ -93,7 +93,10 @@ func (p pipeline) pushToMain() {
 
 	urls := p.shell(p.job("ci", "deploy 2>/dev/null"))
 	p.same("the output", strings.TrimSpace(urls), "https://shop.example.com")
-	p.await(`colloid status --metrics | grep '^colloid_instance_received_bytes_total{.*shop-web.*} [1-9]'`)
+
+	// Only the host that runs a container reports its traffic.
+	p.await(`for n in 1 2 3; do colloid --ssh root@host$n status --metrics; done |
+		grep '^colloid_instance_received_bytes_total{.*shop-web.*} [1-9]'`)
 }
 
 func (p pipeline) openPullRequest() {
