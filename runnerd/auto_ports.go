@@ -16,7 +16,7 @@ import (
 	"colloid.net/runnerd/podnet"
 )
 
-// autoPorts leads each port of the form PORT:auto to the ready processes that declare it. Each process listens on a
+// autoPorts leads each port of the form PORT:auto to the newest ready process that declares it. Each process listens on a
 // port of its own, so an update can start the new one before it stops the old one.
 //
 // A port is open only while a process is ready. Otherwise the kernel refuses a client, which can safely try another host.
@@ -28,9 +28,7 @@ type autoPorts struct {
 type autoPort struct {
 	*podnet.Forwarder
 	listensOn string
-	key       string     // of the workload that has the port
-	address   netip.Addr // of the host, as its processes know it
-	targets   []uint16
+	key       string // of the workload that has the port
 }
 
 // update brings the ports in line with the instances. It must run before their states are reported, so that an instance
@@ -78,35 +76,31 @@ func (a *autoPorts) update(s *Supervisor) {
 	}
 }
 
-// serve opens a port or updates its targets. If several workloads claim it, the one that has it keeps it.
+// serve opens a port or updates its target. If several workloads claim it, the one that has it keeps it.
 func (a *autoPorts) serve(s *Supervisor, number uint16, claimants []*instance) error {
 	port := a.open[number]
 	if port == nil {
 		port = &autoPort{listensOn: s.listenAddress(claimants[0], number), key: claimants[0].key}
 	}
 
-	var address netip.Addr
-	var targets []uint16
+	// An edge reaches a process and its successor at the same address. If a connection meant for the successor led to the old
+	// process, the edge would still send requests on it while that process stops.
+	var newest *instance
 	for _, i := range claimants {
-		if i.key == port.key {
-			address = i.address
-			targets = append(targets, i.ownPorts[number])
+		isNewer := newest == nil || i.process.StartTicks > newest.process.StartTicks
+		if i.key == port.key && isNewer {
+			newest = i
 		}
 	}
 
-	slices.Sort(targets)
-	if address == port.address && slices.Equal(targets, port.targets) {
-		return nil
-	}
-
-	port.address, port.targets = address, targets
+	target := netip.AddrPortFrom(health.Local(newest.address), newest.ownPorts[number])
 	if port.Forwarder != nil {
-		port.Retarget(health.Local(address), targets)
+		port.Retarget(target)
 		return nil
 	}
 
 	var err error
-	port.Forwarder, err = podnet.Forward(port.listensOn, health.Local(address), targets)
+	port.Forwarder, err = podnet.Forward(port.listensOn, target)
 	if errors.Is(err, unix.EADDRINUSE) {
 		return fmt.Errorf("port %d is in use on this host by another program", number)
 	} else if err != nil {

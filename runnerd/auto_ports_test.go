@@ -34,7 +34,7 @@ func TestAutoPortLeadsToReadyProcesses(t *testing.T) {
 		return s
 	}
 
-	expectAnswers := func(when string) {
+	expectAnswers := func(revision, when string) {
 		t.Helper()
 		client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 		for range 20 {
@@ -43,6 +43,10 @@ func TestAutoPortLeadsToReadyProcesses(t *testing.T) {
 				t.Fatalf("%s: %v", when, err)
 			}
 			response.Body.Close()
+
+			if got := response.Header.Get("Revision"); got != revision {
+				t.Fatalf("%s: revision %s has answered, want %s", when, got, revision)
+			}
 		}
 	}
 
@@ -64,18 +68,19 @@ func TestAutoPortLeadsToReadyProcesses(t *testing.T) {
 	}
 	client.Stop(rival, 0)
 	client.AwaitGone(rival)
-	expectAnswers("beside a successor that does not listen")
+	expectAnswers("1", "beside a successor that does not listen")
 
 	next := client.Start("spread.web", 0, spec("listen", 3))
 	client.Await(next, ready)
+	expectAnswers("3", "while both are ready")
 	client.Stop(old, time.Second)
 	client.AwaitGone(old)
-	expectAnswers("after the update")
+	expectAnswers("3", "after the update")
 
 	supervisor.Close()
 	client = runnerdtest.Attach(t, h.open())
 	client.Await(next, ready)
-	expectAnswers("after a restart of runnerd")
+	expectAnswers("3", "after a restart of runnerd")
 
 	client.Await(silent, runnerpb.InstanceState_INSTANCE_STARTING)
 	client.Stop(next, 0)

@@ -3,7 +3,6 @@ package podnet
 import (
 	"io"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"sync"
@@ -13,10 +12,10 @@ import (
 	"colloid.net/internal/ratelimit"
 )
 
-// Forwarder relays the clients of a TCP port to other ports of the same host. It needs no privilege and no Network.
+// Forwarder relays the clients of a TCP port to another port of the same host. It needs no privilege and no Network.
 type Forwarder struct {
 	relay    relay
-	ports    atomic.Pointer[[]uint16]
+	port     atomic.Uint32
 	listener io.Closer
 
 	mutex    sync.Mutex
@@ -26,16 +25,16 @@ type Forwarder struct {
 // forwarderQuotas is shared by all forwarders.
 var forwarderQuotas = sync.OnceValue(newRelayQuotas)
 
-// Forward listens on an address, as in net.Listen, and relays each client to one of the ports of target.
-func Forward(address string, target netip.Addr, ports []uint16) (*Forwarder, error) {
+// Forward listens on an address, as in net.Listen, and relays each client to target.
+func Forward(address string, target netip.AddrPort) (*Forwarder, error) {
 	f := &Forwarder{}
 	f.relay.quotas = forwarderQuotas()
 	f.relay.isToHost = true
 	f.relay.onLimit = func(netip.Addr, string) { f.warnOfLimit(address) }
-	f.Retarget(target, ports)
+	f.Retarget(target)
 
 	var err error
-	f.listener, err = f.relay.listen(net.ListenConfig{}, "tcp", address, f.choosePort)
+	f.listener, err = f.relay.listen(net.ListenConfig{}, "tcp", address, f.targetPort)
 	if err != nil {
 		return nil, err
 	}
@@ -43,19 +42,16 @@ func Forward(address string, target netip.Addr, ports []uint16) (*Forwarder, err
 	return f, nil
 }
 
-// Retarget changes where new clients go. There must be at least one port.
-func (f *Forwarder) Retarget(target netip.Addr, ports []uint16) {
-	f.relay.address.Store(&target)
-	f.ports.Store(&ports)
+// Retarget changes where new clients go.
+func (f *Forwarder) Retarget(target netip.AddrPort) {
+	f.relay.address.Store(new(target.Addr()))
+	f.port.Store(uint32(target.Port()))
 }
 
 // Close frees the port. Open connections continue.
 func (f *Forwarder) Close() { f.listener.Close() }
 
-func (f *Forwarder) choosePort(*net.TCPConn, []byte) uint16 {
-	ports := *f.ports.Load()
-	return ports[rand.N(len(ports))]
-}
+func (f *Forwarder) targetPort(*net.TCPConn, []byte) uint16 { return uint16(f.port.Load()) }
 
 func (f *Forwarder) warnOfLimit(address string) {
 	f.mutex.Lock()

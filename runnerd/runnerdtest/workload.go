@@ -96,6 +96,7 @@ func listenMain() int {
 	}
 
 	_ = http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Revision", os.Getenv("REVISION"))
 		if _, err := os.Stat("sick"); err == nil {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
