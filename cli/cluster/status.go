@@ -345,7 +345,7 @@ const instancesShown = 8
 
 func printWorkloads(w io.Writer, status *api.Status) error {
 	if len(status.Workloads) == 0 {
-		fmt.Fprintln(w, "none yet: colloid apply -f FILE")
+		fmt.Fprintln(w, "none yet: colloid up -d")
 		return nil
 	}
 

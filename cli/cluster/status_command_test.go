@@ -39,7 +39,7 @@ func TestStatusOutputAndExitCode(t *testing.T) {
 	}
 
 	d.Status = &api.Status{Cell: api.CellSelf{ID: clitest.LocalCell, State: "active"}}
-	if r := d.Run("", "status"); r.Exit != 0 || !strings.Contains(r.Output, "none yet: colloid apply") {
+	if r := d.Run("", "status"); r.Exit != 0 || !strings.Contains(r.Output, "none yet: colloid up") {
 		t.Errorf("quiet cluster: exit %d, output %q", r.Exit, r.Output)
 	}
 }

@@ -106,9 +106,14 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 
 	kept := slices.DeleteFunc(doomed.members, func(name string) bool { return project.File != nil && project.File.IsDisposable(name) })
 	if len(kept) > 0 {
+		reason := "Each of these is a bind mount, an external volume, or a volume that no service of an enabled profile mounts."
+		if project.File == nil {
+			reason = "Only the project's Compose file shows which volumes are disposable. Name that file with -f."
+		}
+
 		return exit.Errorf(exit.Usage, "nothing was changed, because --volumes would delete data that Docker Compose may keep: %s\n"+
-			"  Each of these is a bind mount, an external volume, or a volume that no service of an enabled profile mounts.\n"+
-			"  To delete all data of the project, run `%s`.", strings.Join(kept, ", "), cmdline.Format("colloid delete -p %s --volumes", project.Name))
+			"  %s\n  To delete all data of the project, run `%s`.",
+			strings.Join(kept, ", "), reason, cmdline.Format("colloid delete -p %s --volumes", project.Name))
 	}
 
 	a.Talk("%s", doomed.warning(project.Name))
