@@ -80,7 +80,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		t.Skip("needs the Debian package busybox-static")
 	}
 
-	c := containers{fixture: start(t, 1)}
+	c := containers{fixture: startWith(t, cluster.Options{Cells: 1, Named: true})}
 	cell := c.Cells[0]
 	listener, err := c.Listen()
 	if err != nil {
@@ -96,7 +96,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 	err = errors.Join(os.WriteFile(c.authority(c.Cluster), c.registry.CA, 0o644),
 		os.Mkdir(expand("DIR/shared"), 0o755), os.WriteFile(expand("DIR/shared/file"), []byte("from the host\n"), 0o644),
 		c.WritePolicy(0, c.basicPolicy(c.Cluster)+expand(`cpu 1500m; memory 3gb; log_rate 1kb
-			image_allow REGISTRY/good; capability IPC_LOCK; bind host DIR/shared read_only
+			image_allow REGISTRY/good; capability IPC_LOCK; path DIR/shared project=box read_only
 			process HELLO { sha256 any; args none; env none; port 9000 }
 			process DIR/bin/misbehave { sha256 HEX }
 			process /usr/bin/seq { sha256 any; args any }
@@ -115,7 +115,8 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		{"spread", "process /usr/bin/id", "logs", "uid=4242"},
 		{"spread", "process /usr/bin/seq; args 900000; restart never", "logs", "dropped"},
 		{"spread", "image REGISTRY/other@DIGEST", "explain", "image_allow"},
-		{"stateful", "image REGISTRY/good@DIGEST; cap_add IPC_LOCK; volume host /host", "logs", `CapBnd:.*4...\n.*from the host`},
+		{"spread", "project box; image REGISTRY/good@DIGEST; cap_add IPC_LOCK; mount DIR/shared /host host=cell-1 read_only=true",
+			"logs", `CapBnd:.*4...\n.*from the host`},
 		{"wasm", "module https://example.invalid/m.wasm; sha256 HEX; mem 32mb", "explain", "url any"},
 		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 128mb", "explain", "64 MiB"},
 		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 32mb; capabilities random", "explain", "policy.*random"},

@@ -76,9 +76,9 @@ var containerKeyCases = [][3]string{
 	{"file /a from literal x; file /b from literal 'echo run' mode=0500 owner=app:extra",
 		`echo $(stat -c %a:%u:%g /a /b) $(/b)`, "444:0:0 500:1000:2000 run"},
 	{"user app; volume d /home/app", `cd; touch new && echo $(stat -c %a:%u .) $(cat own)`, "750:1000 of app"},
-	{"user app; volume bound /b", `touch /b/app && stat -c owner=%u /b`, "owner=1000"},
-	{"volume bound /b", `cat /b/secret || touch /b/squashed && echo ok`, "ok"},
-	{"volume trusted /b", `touch /b/root; cat /b/secret`, "of root"},
+	{"user app; project bound; MOUNT", `touch /b/app && stat -c owner=%u /b`, "owner=1000"},
+	{"project bound; MOUNT", `cat /b/secret || touch /b/squashed && echo ok`, "ok"},
+	{"project trusted; MOUNT", `touch /b/root; cat /b/secret`, "of root"},
 }
 
 func TestContainerKeysTakeEffect(t *testing.T) {
@@ -86,17 +86,20 @@ func TestContainerKeysTakeEffect(t *testing.T) {
 	t.Parallel()
 	bound := t.TempDir()
 	c := startContainers(t, func(string, int) string {
-		return fmt.Sprintf("capability IPC_OWNER\nbind bound %s\nbind trusted %[1]s root\n", bound)
+		return fmt.Sprintf("capability IPC_OWNER\npath %s project=bound\npath %[1]s project=trusted root\n", bound)
 	})
 	if err := errors.Join(os.Chown(bound, 1000, 1000), os.WriteFile(bound+"/secret", []byte("of root\n"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 
+	c.restartWith(c.Cells[0], "--hostname", "first")
+	mount := fmt.Sprintf("mount %s /b host=first", bound)
+
 	c.push("web:1", "one", nil)
 	text := ""
 	for n, test := range containerKeyCases {
 		text += fmt.Sprintf("stateful k%d { image %s; command sh -c; args '%s; sleep 999'; %s }\n", n, c.in("web:1"),
-			test[1], test[0])
+			test[1], strings.ReplaceAll(test[0], "MOUNT", mount))
 	}
 
 	c.run(c.Cells[0], 0, "apply", "-f", c.file(text))
