@@ -133,7 +133,9 @@ func TestDownDeletesOnlyTheDataThatComposeWould(t *testing.T) {
 	h = newHabits(t, `volumes: ["data:/data", /anonymous]`)
 	h.expect("down -v", exit.Usage, "shop-data-0", "--yes")
 
-	t.Chdir(t.TempDir())
+	if err := os.Remove("compose.yaml"); err != nil {
+		t.Fatal(err)
+	}
 	h.expect("-p shop down -v --yes", exit.Usage, "may keep", "Name that file with -f")
 
 	newHabits(t, "").expect("down -v --yes", exit.OK, "shop-db deleted")
