@@ -175,7 +175,10 @@ func checkStops() *Checker {
 		w.examined("STOPS")
 		name := slotName{i.key, i.id.Slot}
 		a := allowances[name]
-		left := min(a.stops+stopsPerChange*(w.changes-a.seen), stopsSavedMax)
+
+		// Each side of a partition may have started the replica, and all but one of those instances have to stop.
+		savedMax := max(a.stops, stopsSavedMax+w.duplicatesOf(i))
+		left := min(a.stops+stopsPerChange*(w.changes-a.seen), savedMax)
 		if left == 0 {
 			return fmt.Errorf("n%d stops %s/%d more than twice for one change", n.Index, i.key, i.id.Slot)
 		}
@@ -185,4 +188,15 @@ func checkStops() *Checker {
 	}
 
 	return &Checker{Name: "STOPS", Every: restInterval, Periodic: observe, Action: judge}
+}
+
+// duplicatesOf counts the instances of the same replica on other machines.
+func (w *World) duplicatesOf(i *instance) (count int) {
+	for _, other := range w.instancesOf(i.id.KeyHash) {
+		if other.node != i.node && other.id.Slot == i.id.Slot {
+			count++
+		}
+	}
+
+	return count
 }
