@@ -275,6 +275,11 @@ func TestATakeoverSkipsReplicasThatAreNotSound(t *testing.T) {
 		t.Errorf("got %+v, want four skipped volumes with their backups", r)
 	}
 
+	for _, state := range []api.VolumeState{api.VolumeFailover, api.VolumeDamaged} {
+		d.Status.Volumes[0].State = state
+		d.Run("", "volumes", "promote", "--from", "two", "--yes").ExpectError(t, 3, "mixed-0 is down, but was skipped")
+	}
+
 	add("a-0", api.VolumeReplica{})
 	add("b-0", api.VolumeReplica{})
 	r = d.Run("n\n", "volumes", "promote", "--from", "two")

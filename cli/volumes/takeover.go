@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -75,7 +76,7 @@ func promoteAll(volumes []*volumeClient) (problems []string) {
 	return problems
 }
 
-// volumesWaitingFor returns the volumes that have a replica on a dead host, and do not go on without it.
+// volumesWaitingFor returns the volumes that have a replica on a dead host, and have not gone on without it.
 func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (waiting []*volumeClient, err error) {
 	host, err := s.ResolveCell(name)
 	if err != nil {
@@ -95,16 +96,19 @@ func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (wai
 				name, cmdline.Format("colloid cells drain %s", name))
 		}
 
-		// The state of a volume without running workloads does not show that it lacks an owner.
-		isIdle := v.State == api.VolumeStopped || v.State == api.VolumeUnused
 		isMember := slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == host && r.Member })
-		needsHost := v.Owner == host || (isMember && !isIdle)
-		if needsHost && !v.Serving && (isIdle || v.State == api.VolumeUnavailable) {
+		needsHost := v.Owner == host || (isMember && !c.isIdle())
+		if needsHost && !v.Serving {
 			waiting = append(waiting, c)
 		}
 	}
 
 	return waiting, nil
+}
+
+// isIdle reports whether no workload of the volume should run. Its state then does not show that it lacks an owner.
+func (c *volumeClient) isIdle() bool {
+	return c.State == api.VolumeStopped || c.State == api.VolumeUnused
 }
 
 func (c *volumeClient) isReachable(cell string) bool {
@@ -113,6 +117,11 @@ func (c *volumeClient) isReachable(cell string) bool {
 
 // whySkipped returns the message for a volume whose promotion is a decision of its own, or "".
 func (c *volumeClient) whySkipped() string {
+	if c.State != api.VolumeUnavailable && !c.isIdle() {
+		return fmt.Sprintf("volume %s is down, but was skipped, because its state is %q\n"+
+			"  The volume may not need a promotion. If it stays down, `colloid status` says what to do.", c.Name, c.State)
+	}
+
 	skipped := "volume " + c.Name + " was skipped, because "
 	var flaw string
 	switch best := c.successor(); {
