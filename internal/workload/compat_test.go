@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"testing"
 
@@ -53,6 +54,11 @@ func TestCompatibilityOfSpecs(t *testing.T) {
 	})
 }
 
+// Otherwise a new type of record would be missed until the day of a release.
+func TestFixtureCanBeRecorded(t *testing.T) {
+	recordSpecs(t, filepath.Join(t.TempDir(), "specs.json"))
+}
+
 // recordSpecs writes specs that together have every type of record.
 func recordSpecs(t *testing.T, path string) {
 	var specs []releasedSpec
@@ -88,10 +94,11 @@ func recordSpecs(t *testing.T, path string) {
 	}
 
 	add("job.once", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever,
-		State: State{Run: 3, Client: ClientDigest("token")}}).Text = ""
+		State: State{Run: 3, Client: ClientDigest("token"), FilesOf: "stateful.redis"}}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedReplicas: 2}, Generation: 4}}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedEveryCell: true}}}).Text = ""
-	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, State: State{Incarnation: 2, Stop: Stop{LastCells: []uint64{3}}},
+	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1,
+		State:     State{Incarnation: 2, Recreation: 5, Stop: Stop{LastCells: []uint64{3}}},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("stateful.synchronous", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}}).Text = ""
