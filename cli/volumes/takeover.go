@@ -119,7 +119,7 @@ func (c *volumeClient) isReachable(cell string) bool {
 func (c *volumeClient) whySkipped() string {
 	if c.State != api.VolumeUnavailable && !c.isIdle() {
 		return fmt.Sprintf("volume %s is down, but was skipped, because its state is %q\n"+
-			"  The volume may not need a promotion. If it stays down, `colloid status` says what to do.", c.Name, c.State)
+			"  The volume may not need a promotion. If it stays down, check `colloid status`.", c.Name, c.State)
 	}
 
 	skipped := "volume " + c.Name + " was skipped, because "
