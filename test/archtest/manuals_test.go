@@ -224,10 +224,11 @@ func TestManualsNameTargetsThatExist(t *testing.T) {
 }
 
 var (
-	treePath   = regexp.MustCompile(`^(\.ci|addons|bpfd|cli|cmd|docs|examples|gwd|internal|ipc|meshd|packaging|runnerd|test|volumed)(/[\w.*/-]*)?$`)
-	goFile     = regexp.MustCompile(`^[\w/-]+\.(go|proto|md|colloid)$`)
-	markedLink = regexp.MustCompile(`\]\(([^)\s]+)\)`)
-	heading    = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	treePath    = regexp.MustCompile(`^(\.ci|addons|bpfd|cli|cmd|docs|examples|gwd|internal|ipc|meshd|packaging|runnerd|test|volumed)(/[\w.*/-]*)?$`)
+	goFile      = regexp.MustCompile(`^[\w/-]+\.(go|proto|md|colloid)$`)
+	markedLink  = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	heading     = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	notInAnchor = regexp.MustCompile(`[^\p{L}\p{N}_-]`)
 )
 
 // notPaths are names in the documentation that only look like source paths.
@@ -294,7 +295,7 @@ func checkLink(m manual, link string) string {
 // anchorOf returns a heading's GitHub-style anchor.
 func anchorOf(heading string) string {
 	heading = strings.ReplaceAll(strings.ToLower(heading), " ", "-")
-	return regexp.MustCompile(`[^\p{L}\p{N}_-]`).ReplaceAllString(heading, "")
+	return notInAnchor.ReplaceAllString(heading, "")
 }
 
 var (
