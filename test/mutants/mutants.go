@@ -417,9 +417,10 @@ var mutants = []mutant{
 		suite: suite{"meshd/volumes/synchronous", "TestAFlightDoesNotDependOnTheSickDisk"},
 	},
 	{
-		name:  "sick-stall-restarts-the-wait",
-		file:  "meshd/volumes/synchronous/sick_disk.go",
-		edits: []edit{{"!l.isMajority(l.hasBetterDisk)", "!l.isMajority(l.isBetter)"}},
+		name: "sick-stall-restarts-the-wait",
+		file: "meshd/volumes/synchronous/sick_disk.go",
+		edits: []edit{{"!l.isMajority(l.hasBetterDisk)",
+			"!l.isMajority(func(m *blockpb.Member) bool { return l.hasBetterDisk(m) && l.isCurrent(m) })"}},
 		suite: suite{"meshd/volumes/synchronous", "TestAFlightDoesNotDependOnTheSickDisk"},
 	},
 	{
