@@ -51,6 +51,12 @@ func TestTheOrderOfEviction(t *testing.T) {
 			return u.surplus(room, allocated)
 		}
 	}
+	withLargeBase := func(r ranking) ranking {
+		u := historyUsage{measurement: measurement{ranking: r}}
+		u.all.Discarded = 1 << 30
+		u.needed.Discarded = 1 << 30
+		return u.surplus(room, 15<<30)
+	}
 	afterWaiting := func(waited time.Duration) func(ranking) ranking {
 		return func(r ranking) ranking { return r.forWaitingWrites(waited) }
 	}
@@ -62,6 +68,7 @@ func TestTheOrderOfEviction(t *testing.T) {
 		"ample space":          {onDisks(9<<30, 1<<30), nil},
 		"a crowded disk":       {onDisks(11<<30, 1<<30), []uint64{4, 5, 3}},
 		"nearly full disks":    {onDisks(15<<30, 1<<30), []uint64{4, 5, 3, 2}},
+		"a large backup base":  {withLargeBase, []uint64{4, 5, 3, 2}},
 		"a negligible history": {onDisks(15<<30, 1<<20), nil},
 		"writes wait":          {afterWaiting(19 * time.Second), []uint64{4, 5, 3, 2}},
 		"writes keep waiting":  {afterWaiting(21 * time.Second), []uint64{4, 5, 3, 2, 1}},
