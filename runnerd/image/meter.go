@@ -35,8 +35,8 @@ func (c *Client) Downloads() (downloads map[Digest]Download, work uint64) {
 
 	downloads = map[Digest]Download{}
 	for t := range c.meter.transfers {
-		sum := downloads[t.digest] // a pushed image may be pulled and copied at once
-		downloads[t.digest] = Download{sum.Bytes + t.download.Bytes, sum.Total + t.download.Total}
+		other := downloads[t.digest] // the pull and the copy of a pushed image share their downloads
+		downloads[t.digest] = Download{max(other.Bytes, t.download.Bytes), max(other.Total, t.download.Total)}
 	}
 	return downloads, c.meter.work
 }

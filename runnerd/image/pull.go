@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -195,6 +196,8 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 	if err != nil {
 		return err
 	}
+	b.passOn() // a copy must not wait for the unpacking
+
 	if len(last.Sources) > 0 {
 		slog.Info("image pulled", "image", full, "digest", digest,
 			"sources", fmt.Sprintf("%.500s", strings.Join(last.Sources, ", ")))
@@ -228,7 +231,7 @@ func (c *Client) importImage(ctx context.Context, full string, digest Digest, p 
 // blobUse is a file in blobs/ that pulls use.
 type blobUse struct {
 	users int
-	turn  chan struct{} // lock held while a fetcher has the file
+	turn  chan struct{} // lock held while a fetcher has the file, or while Copies obtains the blob
 	// private is set if any part may have been downloaded with credentials.
 	private, opened bool
 }
@@ -252,13 +255,9 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 		return nil, 0, errBlobSize
 	}
 
-	b.passOn()
-	use := b.use(digest)
-	select {
-	case <-use.turn:
-		b.current = use
-	case <-ctx.Done():
-		return nil, 0, ctx.Err()
+	use, err := b.lock(ctx, digest)
+	if err != nil {
+		return nil, 0, err
 	}
 
 	path := b.client.blobPath(digest)
@@ -287,8 +286,34 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 	if offset > size {
 		offset = 0
 	}
+	if offset < size && b.client.fillFromCopy(file, digest, size) {
+		offset = size
+	}
 
 	return file, offset, nil
+}
+
+// fillFromCopy writes a blob from this host's copies of pushed images to a file, and reports whether it could. The fetcher
+// verifies the data, as it does after resuming a download.
+func (c *Client) fillFromCopy(file *os.File, digest Digest, size int64) bool {
+	info, err := os.Lstat(c.pushedPath(digest))
+	if err != nil || info.Size() != size {
+		return false
+	}
+	return c.copyBlob(io.NewOffsetWriter(file, 0), c.pushedPath(digest)) == nil
+}
+
+// lock releases the previous blob, and waits until no other pull or copy downloads this one.
+func (b *imageBlobs) lock(ctx context.Context, digest Digest) (*blobUse, error) {
+	b.passOn()
+	use := b.use(digest)
+	select {
+	case <-use.turn:
+		b.current = use
+		return use, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 // use adds a reference to a blob, so that other pulls do not remove it.

@@ -56,7 +56,7 @@ func (c *Copies) Keep(ctx context.Context, image Digest, fetch bool) error {
 		case !fetch:
 			return ErrAbsent
 		}
-		return c.fetch(ctx, image, blob, counter)
+		return c.obtain(ctx, image, blob, counter)
 	}
 
 	blobs, err := imagearchive.Walk(image, func(blob imagearchive.Blob) (io.ReadCloser, error) {
@@ -142,6 +142,90 @@ func (c *Copies) adopt(digest Digest) bool {
 	return os.Link(source, c.client.pushedPath(digest)) == nil && c.isIntact(digest)
 }
 
+// obtain stores a missing blob. A host often pulls the image at the same time, so obtain takes the blob's lock as a pull does.
+// Whichever of the two comes second finds the blob on this host.
+func (c *Copies) obtain(ctx context.Context, image Digest, blob imagearchive.Blob, counter io.Writer) (err error) {
+	user := &imageBlobs{client: c.client}
+	defer func() {
+		user.passOn()
+
+		c.client.mutex.Lock()
+		defer c.client.mutex.Unlock()
+		if _, isLast := c.client.letGo(blob.Digest); isLast && err == nil {
+			_ = os.Remove(c.client.blobPath(blob.Digest)) // a pull leaves this to the last user
+		}
+	}()
+
+	use, err := user.lock(ctx, blob.Digest)
+	if err != nil {
+		return err
+	}
+
+	// Other cells may read every copy, so a blob that may have needed credentials is no source.
+	sources := []string{c.client.keptPath(blob.Digest, false)}
+	if use.opened && !use.private {
+		sources = append(sources, c.client.blobPath(blob.Digest))
+	}
+	for _, source := range sources {
+		if c.copyPulled(source, blob.Digest, counter) == nil {
+			return nil
+		}
+	}
+
+	return c.fetch(ctx, image, blob, counter)
+}
+
+// copyPulled stores a blob from a file of a pull. It makes no link, because a fetcher may still be able to change that file.
+func (c *Copies) copyPulled(source string, digest Digest, counter io.Writer) error {
+	if err := verifyFile(source, digest); err != nil { // an incomplete file must not replace a partial download
+		return err
+	}
+
+	path := c.client.pushedPath(digest)
+	partial, err := os.OpenFile(path+partialSuffix, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	defer partial.Close()
+
+	if err := c.client.copyBlob(io.MultiWriter(partial, counter), source); err != nil {
+		return err
+	}
+	return c.complete(digest)
+}
+
+// copyBlob writes the contents of a file to another file, if the disk has the space.
+func (c *Client) copyBlob(to io.Writer, source string) error {
+	file, err := os.Open(source)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	info, err := file.Stat()
+	if err != nil {
+		return err
+	}
+	if err := store.CheckSpace(c.options.Directory, c.floor, uint64(info.Size())); err != nil {
+		return err
+	}
+
+	_, err = io.CopyN(to, file, info.Size())
+	return err
+}
+
+// complete turns a partial file into the stored blob, or empties it if it does not match the digest.
+func (c *Copies) complete(digest Digest) error {
+	path := c.client.pushedPath(digest)
+	if err := verifyFile(path+partialSuffix, digest); err != nil {
+		_ = os.Truncate(path+partialSuffix, 0)
+		return err
+	}
+
+	c.verified[digest] = time.Now()
+	return os.Rename(path+partialSuffix, path)
+}
+
 // fetch gets a blob from other cells. It keeps what a cell has sent before it stalled.
 func (c *Copies) fetch(ctx context.Context, image Digest, blob imagearchive.Blob, counter io.Writer) error {
 	if c.client.options.Peers == nil {
@@ -173,12 +257,10 @@ func (c *Copies) fetch(ctx context.Context, image Digest, blob imagearchive.Blob
 			continue
 		}
 
-		err = verifyFile(partial.Name(), blob.Digest)
+		err = c.complete(blob.Digest)
 		if err == nil {
-			c.verified[blob.Digest] = time.Now()
-			return os.Rename(partial.Name(), path)
+			return nil
 		}
-		_ = partial.Truncate(0)
 	}
 
 	// Without a declared size, a cell may have sent more than the blob has, and no other would resume from there.

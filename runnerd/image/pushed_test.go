@@ -3,11 +3,17 @@ package image
 import (
 	"bytes"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
+	"sync/atomic"
 	"testing"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/runnerd/image/imagetest"
 )
 
 func TestCopyResumesAndIsRepaired(t *testing.T) {
@@ -49,5 +55,91 @@ func TestCopyResumesAndIsRepaired(t *testing.T) {
 	c.Copies().RemoveOthers(nil)
 	if left, _ := os.ReadDir(filepath.Dir(c.pushedPath(image))); len(left) > 0 {
 		t.Errorf("%v are left", left)
+	}
+}
+
+// A host that runs a pushed image also keeps a copy of it. The pull and the copy may begin in either order.
+func TestPullAndCopyDownloadALayerOnce(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	const size = 1 << 20
+	r := imagetest.NewRegistry(t)
+	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(size))))
+	source := holder(t, r, "x:1", digest)
+	r.Wrap(hangUp)
+
+	pull := func(c *Client) error {
+		_, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil)
+		return err
+	}
+	keep := func(c *Client) error { return c.Copies().Keep(testContext(t), digest, true) }
+
+	for name, order := range map[string][2]func(*Client) error{"pull first": {pull, keep}, "copy first": {keep, pull}} {
+		t.Run(name, func(t *testing.T) {
+			var downloads atomic.Int32
+			requested, resume := make(chan Digest, 1), make(chan struct{})
+			pausing := func(blob Digest, offset int64, out io.Writer) error {
+				info, err := os.Stat(source.keptPath(blob, false))
+				isLayer := err == nil && info.Size() > size/4
+				if isLayer && downloads.Add(1) == 1 {
+					requested <- blob
+					<-resume
+				}
+				return honest(source)(blob, offset, out)
+			}
+			c := newClient(t, func(o *Options) { o.Hosts, o.Peers = hosts(r), &cells{list: []cell{pausing}} })
+
+			results := make(chan error, 2)
+			go func() { results <- order[0](c) }()
+			layer := <-requested
+			go func() { results <- order[1](c) }()
+			within(t, "both to need the layer", func() bool {
+				c.mutex.Lock()
+				defer c.mutex.Unlock()
+				return downloads.Load() > 1 || (c.blobs[layer] != nil && c.blobs[layer].users == 2)
+			})
+			close(resume)
+
+			if err := errors.Join(<-results, <-results); err != nil {
+				t.Fatal(err)
+			}
+			if downloads.Load() != 1 {
+				t.Errorf("the layer was downloaded %d times", downloads.Load())
+			}
+			if left, _ := os.ReadDir(filepath.Dir(c.blobPath(layer))); len(left) > 0 {
+				t.Errorf("%v are left", left)
+			}
+		})
+	}
+}
+
+// Other cells may read every copy, so meshd must not get a private blob by naming it as a pushed one.
+func TestCopyTakesOnlyIntactPublicBlobsFromPulls(t *testing.T) {
+	const module = moduleMagic + " and more"
+	digest := Digest(sha256.Sum256([]byte(module)))
+
+	for name, test := range map[string]struct {
+		content                     string
+		isOpened, isPrivate, isKept bool
+	}{
+		"public":         {content: module, isOpened: true, isKept: true},
+		"private":        {content: module, isOpened: true, isPrivate: true},
+		"unknown origin": {content: module},
+		"incomplete":     {content: moduleMagic, isOpened: true},
+	} {
+		c, err := Open(Options{Directory: t.TempDir()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+
+		use := (&imageBlobs{client: c}).use(digest)
+		use.opened, use.private = test.isOpened, test.isPrivate
+		if err := os.WriteFile(c.blobPath(digest), []byte(test.content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		if err := c.Copies().Keep(t.Context(), digest, true); (err == nil) != test.isKept {
+			t.Errorf("%s: Keep returns %v", name, err)
+		}
 	}
 }

@@ -277,8 +277,8 @@ func TestStalledTransferOfAPushedImageResumes(t *testing.T) {
 
 	arguments := s.apply("secret", "replicas 1", "replicas 1; constraint number=1")
 	expect := s.begin("admin", source, slices.Delete(arguments, 1, 2)...)
-	fromPeer := regexp.MustCompile(`, from [0-9a-f]{16}`)
-	s.await(target, "the transfer", func(status *api.Status) bool { return fromPeer.MatchString(fmt.Sprint(status.Workloads)) })
+	hasBegun := func(image api.PushedImage) bool { return image.Copying.Bytes > 1<<20 }
+	s.await(target, "the transfer", func(status *api.Status) bool { return slices.ContainsFunc(status.Images, hasBegun) })
 
 	source.Pause()
 	time.Sleep(25 * time.Second)
