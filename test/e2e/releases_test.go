@@ -311,7 +311,7 @@ func TestBuiltProjectOutlivesItsHostsAndItsSource(t *testing.T) {
 
 	s.as("ci", s.Cells[0], 0, "", "apply", "--build", "--wait", "-f", filepath.Join(source, "compose.yaml"))
 	s.serves("built")
-	s.as("ci", s.Cells[0], 0, " ci +[0-9a-f]{7} +current, good", "releases", "shop")
+	s.as("ci", s.Cells[0], 0, " ci +[0-9a-f]{7} +- +current, good", "releases", "shop")
 	s.check(os.RemoveAll(source))
 	docker.Run(t, "rmi", "app")
 
