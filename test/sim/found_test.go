@@ -135,6 +135,9 @@ func TestSeedsThatHaveFailed(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	for seed, situation := range map[uint64]string{
+		91000004:   "the duplicates from a partition into three are stopped",
+		91000946:   "a cell is drained during the probation of an update with stop_first",
+		91000988:   "two rivals leave a cell at the same time",
 		6200000108: "an isolated cell goes on booting after a failed leave",
 		6200000162: "cells behind NAT lose their only relay",
 		6200000625: "the flap damping of a better failover candidate ends",

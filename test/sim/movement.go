@@ -38,17 +38,29 @@ func checkMovement() *Checker {
 			return nil
 		},
 		Action: func(w *World, n *Node, action reconcile.Action) error {
+			if action.Kind != reconcile.Stop {
+				return nil
+			}
+
+			// Both rivals may begin to move, and the one that stops last no longer finds the other on its machine.
+			const separation = "EXEC-3, an edit of another workload can separate the two"
+			for _, neighbour := range n.host.sorted() {
+				if _, found := settled[neighbour]; found && w.exempt(n.runsRival(neighbour.key, &workload.Spec{}), separation) {
+					delete(settled, neighbour)
+				}
+			}
+
 			i := n.host.instances[action.ID]
 			mark, found := settled[i]
-			if action.Kind != reconcile.Stop || !found {
+			if !found {
 				return nil
 			}
 
 			delete(settled, i)
-			hasRival := n.runsRival(i.key, &workload.Spec{}) || slices.ContainsFunc(n.wanted(), func(one wanted) bool {
+			avoidsOthers := slices.ContainsFunc(n.wanted(), func(one wanted) bool {
 				return one.key == i.key && !one.frozen && len(one.spec.Avoid) > 0
 			})
-			if w.exempt(hasRival, "EXEC-3, an edit of another workload can separate the two") {
+			if w.exempt(avoidsOthers, separation) {
 				return nil
 			}
 

@@ -147,9 +147,13 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	}
 
 	makesWay := i.id.Digest != spec.InstanceDigest() && (spec.Update.StopFirst || n.couldReplace(i, spec))
-	isWithdrawn := i.id.Digest != spec.InstanceDigest() && i.readyFor(w.now) < i.runs.Update.MinReady()
+	isOnProbation := i.readyFor(w.now) < i.runs.Update.MinReady()
+	isWithdrawn := i.id.Digest != spec.InstanceDigest() && isOnProbation
+	movesBack := isOnProbation && spec.Update.StopFirst && slices.Contains(drains(n), n.ID())
 	switch {
 	case spec.Stateful || makesWay || w.exempt(isWithdrawn, "SERVING, an edit during a probation brings the predecessor back"):
+		least -= max(1, int(spec.Update.UnavailableMax))
+	case w.exempt(movesBack, "SERVING, a drain during a probation brings the predecessor back, and stop_first forbids an overlap"):
 		least -= max(1, int(spec.Update.UnavailableMax))
 	case slices.ContainsFunc(unnoticed, func(l loss) bool { return l.slot == i.id.Slot }):
 		// As far as the cell can know, the replica has another instance. The stop must keep the level, not raise it.
