@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -180,6 +181,8 @@ func savedSpecs(saved []api.BackupDefinition) (map[string]*workload.Spec, error)
 type selection struct {
 	Restoration
 	warnings []string
+	// missing has the project's volumes that the backup has failed to save.
+	missing []string
 	// images has a workload for each file of the backup that holds a pushed image.
 	images map[string]*workload.Spec
 }
@@ -238,8 +241,7 @@ func selectProject(b api.Backup, cell string, saved []api.BackupDefinition, proj
 
 	for _, name := range b.Missing {
 		if firstUser(users, name) != "" {
-			p.warnings = append(p.warnings, fmt.Sprintf("warning: backup %s lacks volume %s, which is NOT restored\n"+
-				"  Choose another backup with --from.", b.ID, name))
+			p.missing = append(p.missing, name)
 		}
 	}
 
@@ -250,6 +252,23 @@ func selectProject(b api.Backup, cell string, saved []api.BackupDefinition, proj
 			strings.Join(behind, ", ")))
 	}
 	return p, nil
+}
+
+// checkMissing refuses an incomplete backup, unless the operator allows gaps. Old code and old volumes beside one with new data
+// would be a state that never existed.
+func (p *selection) checkMissing() error {
+	if len(p.missing) == 0 {
+		return nil
+	}
+
+	gap := fmt.Sprintf("backup %s lacks volume %s", p.State.Backup.ID, strings.Join(p.missing, ", "))
+	if !p.AllowsGaps {
+		return exit.Errorf(exit.Failed, "%s, so nothing was changed\n"+
+			"  Choose another backup with --from, or add --force to restore the rest of the project.", gap)
+	}
+
+	p.warnings = append(p.warnings, "warning: "+gap+", which is NOT restored")
+	return nil
 }
 
 // firstUser returns the first project that mounts a volume, or "".

@@ -70,6 +70,31 @@ func TestPlan(t *testing.T) {
 	}
 }
 
+func TestBackupThatLacksAVolumeNeedsForce(t *testing.T) {
+	partial := api.Backup{ID: "b", Volumes: []api.BackupVolume{{Name: "db-1"}, {Name: "wiki-0"}}, Missing: []string{"db-0"}}
+	running := cluster{volumes: map[string]bool{"db-0": true}}
+
+	for _, c := range []struct {
+		project                       string
+		isForced, isRefused, isWarned bool
+	}{
+		{project: "shop", isRefused: true},
+		{project: "shop", isForced: true, isWarned: true},
+		{project: "wiki"},
+	} {
+		p, err := selectProject(partial, "", definitionsOf(t, shop), c.project, running)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		p.AllowsGaps = c.isForced
+		err = p.checkMissing()
+		if (err != nil) != c.isRefused || (len(p.warnings) > 0) != c.isWarned {
+			t.Errorf("%+v: got the error %v and the warnings %q", c, err, p.warnings)
+		}
+	}
+}
+
 func TestTheNewerStateIsChosen(t *testing.T) {
 	state := func(seconds ...int64) State {
 		st := State{Backup: &api.Backup{Cluster: "this"}, Volumes: map[string]VolumeState{}}

@@ -111,7 +111,7 @@ again with --finish if it has ended early. If the host that reads the backup is 
 	flags.BoolVar(&abort, "abort", false, "undo an interrupted restore")
 	flags.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
-	flags.BoolVar(&r.force, "force", false, "leave a volume as it is if it has no snapshot from that time")
+	flags.BoolVar(&r.force, "force", false, "leave a volume as it is if the backup or the snapshots lack it")
 	flags.Var(timetext.Flag(&options.Timeout, client.Patience), "timeout", client.TimeoutUsage)
 	flags.BoolVar(&r.acceptsDamage, "accept-damage", false, "restore synchronous volumes without the blocks that their backup has lost")
 	flags.BoolVar(&options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
@@ -308,7 +308,6 @@ func (r *restoreRun) planOne(w *work, now cluster) error {
 
 	r.app.Talk("found snapshots on the hosts from %s:", backups.DescribeTime(found.Time))
 	q := Restoration{Project: r.project, Summary: "restore to " + found.Time.UTC().Format(time.RFC3339), State: found.State}
-	q.AllowsGaps = r.force
 	return r.planSelection(w, &selection{Restoration: q}, now)
 }
 
@@ -362,6 +361,11 @@ func (r *restoreRun) planFromBackup(w *work, project string, now cluster) error 
 // planSelection adds a project to the work, and prints its changes.
 func (r *restoreRun) planSelection(w *work, p *selection, now cluster) error {
 	p.dataFlags = r.dataFlags
+	p.AllowsGaps = r.force
+	if err := p.checkMissing(); err != nil {
+		return err
+	}
+
 	planned, err := planWithSecrets(r.session, p.Restoration, r.yes, r.dryRun)
 	if err == nil {
 		err = planned.noteDiscarded(r.ctx, r.session)

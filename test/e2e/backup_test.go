@@ -569,6 +569,25 @@ func TestInterruptedRestoreStartsNothing(t *testing.T) {
 	f.expectServed(2)
 }
 
+func TestRestoreRefusesABackupThatLacksAVolume(t *testing.T) {
+	testenv.Full(t)
+	f := startBackups(t, 1)
+	f.deploy("volume data /data every=1h")
+	f.configure(f.destination, backupPassword, "every 24h")
+	f.countTo(2)
+	id := f.now()
+	f.countTo(3)
+	f.inRepository(`restic forget $(restic snapshots --path /db-0.tar | grep -oE '^[0-9a-f]{8}')`)
+
+	f.backupFails("lacks volume db-0, so nothing was changed", "restore", "shop", "--yes", "--from", id)
+	f.expectServed(3)
+
+	if output := f.backup(0, "restore", "shop", "--yes", "--from", id, "--force"); !strings.Contains(output, "NOT restored") {
+		t.Errorf("got no warning in %q", output)
+	}
+	f.expectServed(3)
+}
+
 func TestRestoreNeedsASignature(t *testing.T) {
 	testenv.Soak(t)
 	f := startBackups(t, 1)
