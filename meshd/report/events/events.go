@@ -208,19 +208,28 @@ func (l *Log) Tick() {
 // compareMembers records an event for each cell whose state or drain flag has changed. A state of 0 means that the cell
 // has no status yet.
 func (l *Log) compareMembers() {
+	// A partition changes many cells at once, and most calls find no change. So the instances are searched at most once.
+	var hosted map[wire.CellID][]string
+	add := func(cell wire.CellID, text string) {
+		if hosted == nil {
+			hosted = l.workloadsByCell()
+		}
+		l.record(api.Event{Cell: cell.String(), Text: text, Hosted: hosted[cell]})
+	}
+
 	for m := range l.host.Members() {
 		old := l.members[m.ID]
 		l.members[m.ID] = membership{m.State, m.Drained}
 		if old.state == 0 && m.State == schema.Alive {
-			l.add("", m.ID, "joined")
+			add(m.ID, "joined")
 		} else if old.state != m.State && m.State != 0 {
-			l.add("", m.ID, m.State.String())
+			add(m.ID, m.State.String())
 		}
 
 		if m.Drained && !old.drained {
-			l.add("", m.ID, "drained")
+			add(m.ID, "drained")
 		} else if old.drained && !m.Drained {
-			l.add("", m.ID, "uncordoned")
+			add(m.ID, "uncordoned")
 		}
 	}
 }
@@ -257,22 +266,23 @@ func (l *Log) add(name string, cell wire.CellID, text string) {
 	if cell != 0 {
 		event.Cell = cell.String()
 	}
-	if name == "" {
-		event.Hosted = l.hostedBy(cell)
-	}
 	l.record(event)
 }
 
-// hostedBy returns the names of the workloads that have instances on a cell, sorted.
-func (l *Log) hostedBy(cell wire.CellID) (names []string) {
+// workloadsByCell returns the sorted names of the workloads that have instances on each cell.
+func (l *Log) workloadsByCell() map[wire.CellID][]string {
+	hosted := map[wire.CellID][]string{}
 	for key := range l.facts {
-		if on, workloadKey, _, ok := schema.SplitEndpoint(key); ok && on == cell {
-			names = append(names, schema.WorkloadName(workloadKey))
+		if cell, workloadKey, _, ok := schema.SplitEndpoint(key); ok {
+			hosted[cell] = append(hosted[cell], schema.WorkloadName(workloadKey))
 		}
 	}
 
-	slices.Sort(names)
-	return slices.Compact(names)
+	for cell, names := range hosted {
+		slices.Sort(names)
+		hosted[cell] = slices.Compact(names)
+	}
+	return hosted
 }
 
 // record adds an event, except while the cell loads state whose age it does not know.
