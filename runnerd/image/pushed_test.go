@@ -67,13 +67,7 @@ func TestPullAndCopyDownloadALayerOnce(t *testing.T) {
 	source := holder(t, r, "x:1", digest)
 	r.Wrap(hangUp)
 
-	pull := func(c *Client) error {
-		_, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil)
-		return err
-	}
-	keep := func(c *Client) error { return c.Copies().Keep(testContext(t), digest, true) }
-
-	for name, order := range map[string][2]func(*Client) error{"pull first": {pull, keep}, "copy first": {keep, pull}} {
+	for name, order := range pullAndCopyOrders(t, r.Host+"/x:1", digest) {
 		t.Run(name, func(t *testing.T) {
 			var downloads atomic.Int32
 			requested, resume := make(chan Digest, 1), make(chan struct{})
@@ -92,11 +86,7 @@ func TestPullAndCopyDownloadALayerOnce(t *testing.T) {
 			go func() { results <- order[0](c) }()
 			layer := <-requested
 			go func() { results <- order[1](c) }()
-			within(t, "both to need the layer", func() bool {
-				c.mutex.Lock()
-				defer c.mutex.Unlock()
-				return downloads.Load() > 1 || (c.blobs[layer] != nil && c.blobs[layer].users == 2)
-			})
+			within(t, "both to need the layer", func() bool { return downloads.Load() > 1 || usersOf(c, layer) == 2 })
 			close(resume)
 
 			if err := errors.Join(<-results, <-results); err != nil {
@@ -110,6 +100,75 @@ func TestPullAndCopyDownloadALayerOnce(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The pull and the copy share a lock, so the one that loses its source must leave the other a way to finish.
+func TestPullAndCopySurviveTheirSource(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	const size = 1 << 20
+	r := imagetest.NewRegistry(t)
+	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(size))))
+	source := holder(t, r, "x:1", digest)
+	r.Wrap(hangUp)
+
+	for name, order := range pullAndCopyOrders(t, r.Host+"/x:1", digest) {
+		t.Run(name, func(t *testing.T) {
+			halfway, dead := make(chan Digest, 2), make(chan struct{})
+			dying := func(blob Digest, offset int64, out io.Writer) error {
+				select {
+				case <-dead:
+					return errHasNot
+				default:
+				}
+
+				data, err := os.ReadFile(source.keptPath(blob, false))
+				if err != nil || len(data) < size/4 {
+					return honest(source)(blob, offset, out)
+				}
+
+				_, err = out.Write(data[:len(data)/2])
+				halfway <- blob
+				<-dead
+				return err
+			}
+			c := newClient(t, func(o *Options) { o.Hosts, o.Peers = hosts(r), &cells{list: []cell{dying, honest(source)}} })
+
+			results := make(chan error, 2)
+			go func() { results <- order[0](c) }()
+			layer := <-halfway
+			go func() { results <- order[1](c) }()
+			within(t, "both to need the layer", func() bool { return usersOf(c, layer) == 2 })
+			close(dead)
+
+			if err := errors.Join(<-results, <-results); err != nil {
+				t.Fatal(err)
+			}
+			if err := verifyFile(c.pushedPath(layer), layer); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+// pullAndCopyOrders returns the pull and the copy of an image, in both orders.
+func pullAndCopyOrders(t *testing.T, reference string, digest Digest) map[string][2]func(*Client) error {
+	pull := func(c *Client) error {
+		_, err := c.Ensure(testContext(t), reference, digest, nil)
+		return err
+	}
+	keep := func(c *Client) error { return c.Copies().Keep(testContext(t), digest, true) }
+
+	return map[string][2]func(*Client) error{"pull first": {pull, keep}, "copy first": {keep, pull}}
+}
+
+func usersOf(c *Client, blob Digest) int {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+
+	if use := c.blobs[blob]; use != nil {
+		return use.users
+	}
+	return 0
 }
 
 // Other cells may read every copy, so meshd must not get a private blob by naming it as a pushed one.
