@@ -126,6 +126,9 @@ func apart(ctx context.Context, name string) error {
 // valueSize is the size in bytes of the value whose propagation is timed.
 const valueSize = 208
 
+// joinTimeout allows for a memberlist node that has missed a broadcast. With 128 members, its full state sync comes every 90 s.
+const joinTimeout = 4 * time.Minute
+
 func measure(ctx context.Context, prefix string, s subject) error {
 	defer s.stop()
 
@@ -136,7 +139,7 @@ func measure(ctx context.Context, prefix string, s subject) error {
 
 	begin, cpuBefore := time.Now(), ownCPUTime()
 	s.join()
-	if err := wait(ctx, time.Minute, allMembers(n, nil, func(i int) bool { return s.full(i, n) })); err != nil {
+	if err := wait(ctx, joinTimeout, allMembers(n, nil, func(i int) bool { return s.full(i, n) })); err != nil {
 		return fmt.Errorf("join: %w", err)
 	}
 

@@ -68,6 +68,9 @@ func (s *sink) Tick()                   {}
 func (s *sink) Deadline() clock.Instant { return clock.Never }
 
 func reactorReceive(driver string) float64 {
+	runtime.LockOSThread() // the epoll driver may otherwise change threads between the two readings
+	defer runtime.UnlockOSThread()
+
 	r, err := reactor.Open(reactor.Options{Bind: netip.MustParseAddrPort("127.0.0.1:0"), Driver: driver})
 	if err != nil {
 		log.Printf("bench: %v", err)
