@@ -32,8 +32,8 @@ PROGRAMS := ./cmd/colloid $(DAEMONS:%=./cmd/%)
 export CGO_ENABLED := 0
 # Builds started by tests use the same flags, and so share the build cache. The tag gives meshd io_uring through giouring,
 # which links only with -checklinkname=0. An -ldflags argument replaces the one here, so it must repeat that flag.
-# Go's own version stamp fails in a checkout that belongs to another user.
-BUILD_FLAGS := -trimpath -buildvcs=false -tags=giouring -ldflags=-checklinkname=0
+# Go's own version stamp fails in a checkout that belongs to another user. No binary keeps its DWARF, so none is compiled.
+BUILD_FLAGS := -trimpath -buildvcs=false -tags=giouring -gcflags=all=-dwarf=false -ldflags=-checklinkname=0
 export GOFLAGS := $(filter-out $(BUILD_FLAGS),$(USER_FLAGS)) $(BUILD_FLAGS)
 
 DESCRIBE = awk -F ':.*\#\# ' 'NF == 2 && $$1 ~ /^[a-z0-9-]+$$/ { printf "  %-16s%s\n", $$1, $$2 }' Makefile
