@@ -14,8 +14,8 @@ import (
 	"colloid.net/internal/helper"
 	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/holder"
-	"colloid.net/volumed/snapshot"
 	"colloid.net/volumed/volume"
 )
 
@@ -108,7 +108,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		if volume.ReadsFiles(q) {
 			reply.Notes = nil // the client would take the volume's events for omissions
 		}
-		if omitted, ok := errors.AsType[*snapshot.Omissions](err); ok { // the archive is still worth keeping
+		if omitted, ok := errors.AsType[*filesnapshot.Omissions](err); ok { // the archive is still worth keeping
 			reply.Notes = append(reply.Notes, &volumepb.Note{Text: omitted.Error()})
 			err = nil
 		}

@@ -243,12 +243,12 @@ var unfuzzed = map[string]string{
 	"volumed/syncvolume stagedDisk.receiver":  "passes its input to package blocks",
 	"volumed/syncvolume zeroPadded.ReadAt":    "copies bytes unparsed",
 
-	"volumed/disk ReadRecord":             "its own checksummed file",
-	"volumed/replica Open":                "its own protobuf files",
-	"volumed/replica Replica.Repair":      "only compares bytes",
-	"volumed/replica Replica.loadHeaders": delegatesTo + "ParseHeader",
-	"volumed/snapshot pass.read":          "copies file contents without interpreting them",
-	"volumed/snapshot readXattrs":         "splits a list from the kernel",
+	"volumed/disk ReadRecord":                 "its own checksummed file",
+	"volumed/filereplica Open":                "its own protobuf files",
+	"volumed/filereplica Replica.Repair":      "only compares bytes",
+	"volumed/filereplica Replica.loadHeaders": delegatesTo + "ParseHeader",
+	"volumed/filesnapshot pass.read":          "copies file contents without interpreting them",
+	"volumed/filesnapshot readXattrs":         "splits a list from the kernel",
 
 	"runnerd/shim Restore":             "writes files",
 	"runnerd/shim openLog":             "one number that is shown",

@@ -22,9 +22,9 @@ var dataMutants = []mutant{
 	},
 	{
 		name:  "data-deep-directories-prevent-snapshots",
-		file:  "volumed/snapshot/manifest.go",
+		file:  "volumed/filesnapshot/manifest.go",
 		edits: []edit{{"= 2048 ", "= 256 "}},
-		suite: suite{"volumed/snapshot", "TestDeepDirectoriesAreStoredOrNoticedInAdvance"},
+		suite: suite{"volumed/filesnapshot", "TestDeepDirectoriesAreStoredOrNoticedInAdvance"},
 	},
 	{
 		name:  "data-new-volume-takes-a-small-disk",

@@ -465,7 +465,7 @@ var mutants = []mutant{
 		name:  "restore-ends-the-history-with-discarded-data",
 		file:  "internal/retention/retention.go",
 		edits: []edit{{"h.raise(result, Periodic)", ""}},
-		suite: suite{"volumed/replica", "TestRestoredDataIsKeptAsLongAsTheDataThatItReplaced"},
+		suite: suite{"volumed/filereplica", "TestRestoredDataIsKeptAsLongAsTheDataThatItReplaced"},
 	},
 	{
 		name:  "restore-expires-the-first-undo-of-a-search",

@@ -12,8 +12,8 @@ import (
 	"io"
 
 	"colloid.net/ipc/volumepb"
-	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
+	"colloid.net/volumed/filereplica"
+	"colloid.net/volumed/filesnapshot"
 )
 
 // SizeMax bounds the size in bytes that a client claims for an archive, so that no sum overflows.
@@ -44,7 +44,7 @@ func upload(conn *volumepb.Conn) io.ReadCloser {
 // unpack is like Receive for any archive.
 func unpack(archive io.Reader, tree string, reserve int64) (note string, err error) {
 	dropped := 0
-	err = snapshot.Import(archive, tree, reserve, func(path string) {
+	err = filesnapshot.Import(archive, tree, reserve, func(path string) {
 		dropped++
 		note = fmt.Sprintf("the setuid or setgid bits, privileged attributes or ACLs of %d files, including %.200q",
 			dropped, path)
@@ -61,14 +61,14 @@ func unpack(archive io.Reader, tree string, reserve int64) (note string, err err
 }
 
 // UnpackExport is like Receive for the archive that export writes.
-func UnpackExport(tree string, r *replica.Replica, reserve int64, export func(io.Writer) error) (dropped string, err error) {
+func UnpackExport(tree string, r *filereplica.Replica, reserve int64, export func(io.Writer) error) (dropped string, err error) {
 	archive, feed := io.Pipe()
 	omitted := make(chan string, 1)
 	go func() {
 		defer close(omitted)
 
 		err := export(io.MultiWriter(feed, progressWriter{r}))
-		if omissions, ok := errors.AsType[*snapshot.Omissions](err); ok {
+		if omissions, ok := errors.AsType[*filesnapshot.Omissions](err); ok {
 			omitted <- omissions.Error()
 			err = nil
 		}
@@ -81,9 +81,9 @@ func UnpackExport(tree string, r *replica.Replica, reserve int64, export func(io
 }
 
 // CountProgress returns a writer that adds the length of its input to a replica's progress.
-func CountProgress(r *replica.Replica) io.Writer { return progressWriter{r} }
+func CountProgress(r *filereplica.Replica) io.Writer { return progressWriter{r} }
 
-type progressWriter struct{ replica *replica.Replica }
+type progressWriter struct{ replica *filereplica.Replica }
 
 func (w progressWriter) Write(p []byte) (int, error) {
 	w.replica.Progress.Add(uint64(len(p)))

@@ -11,9 +11,9 @@ import (
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
+	"colloid.net/volumed/filereplica"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/holder"
-	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
 	"colloid.net/volumed/volume"
 )
 
@@ -43,7 +43,7 @@ func (d Download) Verify(ctx context.Context, conn *volumepb.Conn) error {
 		defer chain.Close()
 
 		_, err := d.rebuild(ctx, chain, store)
-		d.Result.Damaged = errors.Is(err, snapshot.ErrDamagedChain)
+		d.Result.Damaged = errors.Is(err, filesnapshot.ErrDamagedChain)
 		return err
 	})
 }
@@ -59,18 +59,18 @@ func (d Download) ServeFiles(ctx context.Context, conn *volumepb.Conn) error {
 		if err != nil {
 			return err
 		}
-		return replica.ServeFiles(conn, d.Request, s, store)
+		return filereplica.ServeFiles(conn, d.Request, s, store)
 	})
 }
 
 // ServeTree answers OPERATION_EXPORT and OPERATION_FILES from a mounted file system.
 func ServeTree(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, root string) error {
 	if q.Operation == volumepb.Operation_OPERATION_EXPORT {
-		return snapshot.ExportTree(ctx, root, conn, func() error { return volume.ConfirmReads(root) }, q.Paths...)
+		return filesnapshot.ExportTree(ctx, root, conn, func() error { return volume.ConfirmReads(root) }, q.Paths...)
 	}
 
 	send := func(files []*volumepb.File) error { return conn.Send(&volumepb.Reply{Files: files}) }
-	if err := snapshot.ListTree(ctx, root, q.Paths, int(q.Depth), send); err != nil {
+	if err := filesnapshot.ListTree(ctx, root, q.Paths, int(q.Depth), send); err != nil {
 		return err
 	}
 	return volume.ConfirmReads(root)
@@ -93,7 +93,7 @@ func (d Download) withStore(sparesHistory bool, work func(*cas.Store) error) err
 		if err != nil {
 			return err
 		}
-		store.Reserve = replica.HistoryFloor(space, store.Reserve)
+		store.Reserve = filereplica.HistoryFloor(space, store.Reserve)
 	}
 	return explainFull(work(store))
 }
@@ -106,17 +106,17 @@ func explainFull(err error) error {
 }
 
 // readFileChain downloads the backup of a snapshot volume.
-func (d Download) readFileChain(ctx context.Context, store *cas.Store) (s *snapshot.Snapshot, err error) {
+func (d Download) readFileChain(ctx context.Context, store *cas.Store) (s *filesnapshot.Snapshot, err error) {
 	err = d.read(ctx, func(unit io.ReadWriter) (err error) {
 		s, err = d.rebuild(ctx, unit, store)
 		return err
 	})
-	d.Result.Damaged = errors.Is(err, snapshot.ErrDamagedChain)
+	d.Result.Damaged = errors.Is(err, filesnapshot.ErrDamagedChain)
 	return s, err
 }
 
-func (d Download) rebuild(ctx context.Context, chain io.Reader, store *cas.Store) (*snapshot.Snapshot, error) {
-	s, err := snapshot.ReadChain(ctx, chain, store, cas.HashOf(d.Request.Content), d.addProgress)
+func (d Download) rebuild(ctx context.Context, chain io.Reader, store *cas.Store) (*filesnapshot.Snapshot, error) {
+	s, err := filesnapshot.ReadChain(ctx, chain, store, cas.HashOf(d.Request.Content), d.addProgress)
 	d.Result.Verified = s.Summary().GetContent()
 	if err == nil {
 		_, _ = io.Copy(io.Discard, chain) // the hashes have shown that nothing is missing
@@ -127,9 +127,9 @@ func (d Download) rebuild(ctx context.Context, chain io.Reader, store *cas.Store
 func (d Download) addProgress(bytes int) { d.Replica.Progress.Add(uint64(bytes)) }
 
 // readDiskFiles downloads a disk image, and stores its files as a snapshot.
-func (d Download) readDiskFiles(ctx context.Context, store *cas.Store) (s *snapshot.Snapshot, err error) {
+func (d Download) readDiskFiles(ctx context.Context, store *cas.Store) (s *filesnapshot.Snapshot, err error) {
 	err = d.withDisk(ctx, func(root string) (err error) {
-		scanner := snapshot.NewScanner(store, root, d.Replica.Temporary())
+		scanner := filesnapshot.NewScanner(store, root, d.Replica.Temporary())
 		scanner.Progress = d.addProgress
 		s, err = scanner.TakeUnrelated(ctx)
 		if err != nil {

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"colloid.net/ipc/volumepb"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/volume"
 )
 
@@ -21,12 +21,12 @@ type Original struct {
 
 	host    *volume.Host
 	request *volumepb.Request
-	peer    replica.Peer
+	peer    filereplica.Peer
 }
 
 // FindOriginal asks the cell that a request names for its snapshot.
 func FindOriginal(ctx context.Context, host *volume.Host, q *volumepb.Request) (*Original, error) {
-	o := &Original{host: host, request: q, peer: replica.Peer{Group: q.Source, Cell: q.Cell, Synchronous: q.SourceSynchronous}}
+	o := &Original{host: host, request: q, peer: filereplica.Peer{Group: q.Source, Cell: q.Cell, Synchronous: q.SourceSynchronous}}
 
 	history, err := o.call(ctx, volumepb.Operation_OPERATION_HISTORY, nil)
 	if err != nil {
@@ -38,7 +38,7 @@ func FindOriginal(ctx context.Context, host *volume.Host, q *volumepb.Request) (
 	case history.Unlisted != "":
 		return nil, errors.New(history.Unlisted)
 	case i < 0:
-		return nil, fmt.Errorf("%w: %.6x", replica.ErrNoSnapshot, q.Snapshot)
+		return nil, fmt.Errorf("%w: %.6x", filereplica.ErrNoSnapshot, q.Snapshot)
 	case history.Snapshots[i].Untrusted:
 		return nil, volume.ErrUntrusted
 	}
@@ -54,7 +54,7 @@ func (o *Original) call(ctx context.Context, operation volumepb.Operation, each 
 		timeout = volume.AccessTimeout // the peer may have to mount a snapshot with a long history
 	}
 
-	err = o.host.WithSlowPeer(ctx, o.peer, timeout, func(peer replica.Peer) (err error) {
+	err = o.host.WithSlowPeer(ctx, o.peer, timeout, func(peer filereplica.Peer) (err error) {
 		last, err = peer.Call(request, each)
 		return err
 	})
@@ -68,7 +68,7 @@ func (o *Original) Footprint() (size, inodes int64) {
 }
 
 // Unpack writes the files to the new directory tree, and leaves reserve bytes free. r gets the progress and the notes.
-func (o *Original) Unpack(ctx context.Context, tree string, r *replica.Replica, reserve int64) error {
+func (o *Original) Unpack(ctx context.Context, tree string, r *filereplica.Replica, reserve int64) error {
 	var omitted string
 	dropped, err := UnpackExport(tree, r, reserve, func(w io.Writer) error {
 		last, err := o.call(ctx, volumepb.Operation_OPERATION_EXPORT, func(piece *volumepb.Reply) error {

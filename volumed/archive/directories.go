@@ -15,15 +15,15 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
+	"colloid.net/volumed/filereplica"
+	"colloid.net/volumed/filesnapshot"
 )
 
 // directoriesMax bounds the work of matching the names in a request.
 const directoriesMax = 1024
 
 // ArrangeSnapshot gives a snapshot the directories that a request of OPERATION_RESTORE asks for.
-func ArrangeSnapshot(ctx context.Context, r *replica.Replica, s *snapshot.Snapshot, q *volumepb.Request) (*snapshot.Snapshot, error) {
+func ArrangeSnapshot(ctx context.Context, r *filereplica.Replica, s *filesnapshot.Snapshot, q *volumepb.Request) (*filesnapshot.Snapshot, error) {
 	if q.Project == "" && len(q.Directories) == 0 {
 		return s, nil
 	}
@@ -43,7 +43,7 @@ func ArrangeSnapshot(ctx context.Context, r *replica.Replica, s *snapshot.Snapsh
 
 	arranged, err := s.Rearrange(ctx, r.Store, renamed, lacking)
 	if err == nil {
-		r.Bookmarks.Set(replica.BookmarkPrepared, arranged)
+		r.Bookmarks.Set(filereplica.BookmarkPrepared, arranged)
 	}
 	return arranged, err
 }
@@ -66,7 +66,7 @@ func ArrangeTree(root string, q *volumepb.Request) error {
 	if err := renameDirectories(root, renamed); err != nil {
 		return err
 	}
-	return snapshot.AddVolumes(root, lacking)
+	return filesnapshot.AddVolumes(root, lacking)
 }
 
 // planDirectories returns the directories that a request of OPERATION_RESTORE renames, and those that it adds.
@@ -111,14 +111,14 @@ func renameDirectories(tree string, renamed map[string]string) error {
 	return nil
 }
 
-// matchDirectories is like snapshot.MatchVolumes, and also returns the wanted names that nothing matches.
+// matchDirectories is like filesnapshot.MatchVolumes, and also returns the wanted names that nothing matches.
 func matchDirectories(present, wanted []string, project string) (renamed map[string]string, lacking []string, err error) {
 	wanted = sortedSet(wanted)
 	if len(wanted) > directoriesMax || slices.ContainsFunc(wanted, func(name string) bool { return !workload.ValidName(name) }) {
 		return nil, nil, errors.New("invalid names of volumes")
 	}
 
-	renamed = snapshot.MatchVolumes(present, wanted, project)
+	renamed = filesnapshot.MatchVolumes(present, wanted, project)
 	provided := slices.AppendSeq(slices.Clip(present), maps.Values(renamed))
 	return renamed, slices.DeleteFunc(wanted, func(name string) bool { return slices.Contains(provided, name) }), nil
 }

@@ -11,7 +11,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/volumepb"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/volume"
 )
 
@@ -31,7 +31,7 @@ var ErrUnitAway = errors.New("the host that reads the backup does not answer, or
 // Download reads the backup that the transfer of a request names.
 type Download struct {
 	Host    *volume.Host
-	Replica *replica.Replica // gets the progress
+	Replica *filereplica.Replica // gets the progress
 	Request *volumepb.Request
 	Result  *volumepb.Reply // gets the description of any damage
 }

@@ -12,7 +12,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 )
 
 // A fill gives a volume its first content. The files are unpacked beside the group's volumes, made durable, and then
@@ -49,7 +49,7 @@ func InstallVolume(q *volumepb.Request, tree, root string) error {
 }
 
 // NoteFill adds a fill to a volume's events. omissions is the note that Receive has returned.
-func NoteFill(r *replica.Replica, q *volumepb.Request, omissions string) {
+func NoteFill(r *filereplica.Replica, q *volumepb.Request, omissions string) {
 	r.Note("filled %s from a local directory", q.Volume)
 	if omissions != "" {
 		r.NoteIncomplete(omissions)

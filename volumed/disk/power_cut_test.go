@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 )
 
 // The kernel refuses to sync a device without storage, which shows that it was asked.
@@ -84,7 +84,7 @@ func TestASnapshotSurvivesAPowerCut(t *testing.T) {
 	}
 
 	before, after := t.TempDir(), t.TempDir()
-	r, err := replica.Open(before)
+	r, err := filereplica.Open(before)
 	must(err)
 	must(r.Own(t.Context(), 1, 1, true))
 	must(r.Claim())
@@ -96,7 +96,7 @@ func TestASnapshotSurvivesAPowerCut(t *testing.T) {
 	const orders = "the first order"
 	must(os.MkdirAll(before+"/live/data", 0o700))
 	must(os.WriteFile(before+"/live/data/orders", []byte(orders), 0o600))
-	_, err = r.Snapshot(t.Context(), nil, replica.Purpose{})
+	_, err = r.Snapshot(t.Context(), nil, filereplica.Purpose{})
 	must(err)
 	want := r.Head().ID
 
@@ -104,7 +104,7 @@ func TestASnapshotSurvivesAPowerCut(t *testing.T) {
 	must(err)
 	must(p.recover(root, after))
 
-	r, err = replica.Open(after)
+	r, err = filereplica.Open(after)
 	must(err)
 	if head := r.Head(); head == nil || head.ID != want {
 		t.Fatal("the snapshot is gone")

@@ -9,7 +9,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/volume"
 )
 
@@ -18,7 +18,7 @@ import (
 const frequentInterval = workload.SyncEveryDefault * time.Second
 
 // answerWithHead completes the reply to OPERATION_SNAPSHOT. The volume last equalled the head at captured, if that is known.
-func answerWithHead(r *replica.Replica, q *volumepb.Request, captured time.Time, result *volumepb.Reply) error {
+func answerWithHead(r *filereplica.Replica, q *volumepb.Request, captured time.Time, result *volumepb.Reply) error {
 	head := r.Head()
 	if head == nil {
 		return errors.New("the volume has no snapshot yet")
@@ -37,7 +37,7 @@ func answerWithHead(r *replica.Replica, q *volumepb.Request, captured time.Time,
 }
 
 // allowUndo lets the snapshot before a restore use a part of the disk's reserve.
-func allowUndo(r *replica.Replica, directory string, why replica.Purpose) {
+func allowUndo(r *filereplica.Replica, directory string, why filereplica.Purpose) {
 	if d, err := diskbudget.Measure(directory); err == nil && volumepb.IsUndo(why.Reason) {
 		r.LowerReserve(d)
 	}

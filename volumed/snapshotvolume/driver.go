@@ -1,7 +1,7 @@
 // Package snapshotvolume is volumed's driver for snapshot volumes.
 //
 // The owner of a volume group has a live directory, which the driver lends to instances under a lease, and snapshots at intervals.
-// The other replicas copy those snapshots. meshd elects the owner, and package replica stores the data.
+// The other replicas copy those snapshots. meshd elects the owner, and package filereplica stores the data.
 //
 // Each group has one goroutine for its storage and one for meshd's votes, so that neither a vote nor a lease waits for a snapshot.
 package snapshotvolume

@@ -20,8 +20,8 @@ import (
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
-	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
+	"colloid.net/volumed/filereplica"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/volume"
 )
 
@@ -190,7 +190,7 @@ func TestRestartsDoNotPostponeSnapshots(t *testing.T) {
 func TestSlowSnapshotsBackOff(t *testing.T) {
 	w := &worker{group: &group{}, want: &volumepb.Desired{EverySeconds: 60}, progress: progress{ctx: t.Context()}}
 	for _, want := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
-		w.record(snapshot.ErrSlow)
+		w.record(filesnapshot.ErrSlow)
 		if got := time.Until(w.retry).Round(time.Minute); got != want*time.Minute {
 			t.Fatalf("the next attempt is in %v, want %v", got, want*time.Minute)
 		}
@@ -226,7 +226,7 @@ func TestLongPausesAreReportedBeforeSnapshotsFail(t *testing.T) {
 }
 
 // connectTo leads the streams that this host opens to the replica of another. Each request passes through before.
-func (f *fixture) connectTo(source *replica.Replica, before func(*volumepb.Request)) {
+func (f *fixture) connectTo(source *filereplica.Replica, before func(*volumepb.Request)) {
 	serve := func(file *os.File) {
 		defer file.Close()
 
@@ -257,7 +257,7 @@ func TestNewReplicaReportsItsHeadBeforeItCopiesHistory(t *testing.T) {
 	snapshot := func(content string) []byte {
 		owner.must(os.MkdirAll(fence.LiveDirectory(owner.host.Process.Directory, "db-0")+"/data/"+content, 0o755))
 		owner.must(source.do(t.Context(), func(ctx context.Context, w *worker) error {
-			return w.snapshot(ctx, nil, replica.Purpose{Reason: volumepb.ReasonManual})
+			return w.snapshot(ctx, nil, filereplica.Purpose{Reason: volumepb.ReasonManual})
 		}))
 		return source.replica.Head().ID[:]
 	}

@@ -16,7 +16,7 @@ import (
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/volume"
 )
 
@@ -30,7 +30,7 @@ const (
 type group struct {
 	host            *volume.Host
 	name, directory string
-	replica         *replica.Replica
+	replica         *filereplica.Replica
 	users           *users
 	wake, unsaved   chan struct{}
 	jobs            chan func(context.Context, *worker)
@@ -49,7 +49,7 @@ func openGroup(host *volume.Host, name string) (_ *group, err error) {
 	g := &group{host: host, name: name, directory: fence.GroupDirectory(host.Process.Directory, name),
 		wake: make(chan struct{}, 1), unsaved: make(chan struct{}, 1), jobs: make(chan func(context.Context, *worker)),
 		want: &volumepb.Desired{}, status: &volumepb.Status{Group: name}}
-	g.replica, err = replica.Open(g.directory)
+	g.replica, err = filereplica.Open(g.directory)
 	if err != nil {
 		return nil, err
 	}
@@ -227,6 +227,6 @@ func (g *group) remove() error {
 func (g *group) live() string { return filepath.Join(g.directory, "live") }
 
 // withPeer runs work with a stream to the group's replica on another cell.
-func (g *group) withPeer(ctx context.Context, cell uint64, work func(replica.Peer) error) error {
-	return g.host.WithPeer(ctx, replica.Peer{Group: g.name, Cell: cell}, work)
+func (g *group) withPeer(ctx context.Context, cell uint64, work func(filereplica.Peer) error) error {
+	return g.host.WithPeer(ctx, filereplica.Peer{Group: g.name, Cell: cell}, work)
 }

@@ -11,8 +11,8 @@ import (
 	"colloid.net/volumed/archive"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
+	"colloid.net/volumed/filereplica"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/volume"
 )
 
@@ -30,7 +30,7 @@ func (w *worker) prepare(ctx context.Context, q *volumepb.Request, result *volum
 	}
 
 	result.Found = true
-	w.replica.Bookmarks.Set(replica.BookmarkSource, source)
+	w.replica.Bookmarks.Set(filereplica.BookmarkSource, source)
 	if !q.SkipChecks {
 		err = w.checkSource(ctx, source)
 	}
@@ -47,7 +47,7 @@ func (w *worker) prepare(ctx context.Context, q *volumepb.Request, result *volum
 }
 
 // fetchSource returns the snapshot that a request names, from a peer if this cell lacks it.
-func (w *worker) fetchSource(ctx context.Context, q *volumepb.Request) (s *snapshot.Snapshot, err error) {
+func (w *worker) fetchSource(ctx context.Context, q *volumepb.Request) (s *filesnapshot.Snapshot, err error) {
 	id := cas.HashOf(q.Snapshot)
 	if len(q.Snapshot) == 0 {
 		id = w.replica.Bookmarks.WithContent(cas.HashOf(q.Content))
@@ -62,9 +62,9 @@ func (w *worker) fetchSource(ctx context.Context, q *volumepb.Request) (s *snaps
 		return nil, err
 	}
 
-	from := replica.Peer{Group: cmp.Or(q.Source, q.Group), Cell: q.Cell}
+	from := filereplica.Peer{Group: cmp.Or(q.Source, q.Group), Cell: q.Cell}
 	err = w.replica.WithRoom(func() error {
-		return w.host.WithPeer(ctx, from, func(peer replica.Peer) (err error) {
+		return w.host.WithPeer(ctx, from, func(peer filereplica.Peer) (err error) {
 			s, err = w.replica.Fetch(peer, id)
 			return err
 		})
@@ -73,7 +73,7 @@ func (w *worker) fetchSource(ctx context.Context, q *volumepb.Request) (s *snaps
 }
 
 // checkSource verifies a snapshot, and fails if the host lacks the room to restore it or to save the present data.
-func (w *worker) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
+func (w *worker) checkSource(ctx context.Context, s *filesnapshot.Snapshot) error {
 	if err := w.withRepair(ctx, func() error { return s.Verify(ctx, w.replica.Store) }); err != nil {
 		return fmt.Errorf("nothing was changed: read the snapshot: %w", err)
 	}
@@ -82,7 +82,7 @@ func (w *worker) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
 	}
 
 	// The restore begins with a snapshot, which must not fail once the project has stopped.
-	if err := snapshot.CheckLimits(ctx, w.live()); err != nil {
+	if err := filesnapshot.CheckLimits(ctx, w.live()); err != nil {
 		return fmt.Errorf("nothing was changed, because the current data cannot be saved: %w\n"+
 			"  Delete those files first.", err)
 	}
@@ -104,7 +104,7 @@ func (w *worker) restore(ctx context.Context, q *volumepb.Request) error {
 	if err == nil {
 		defer release()
 	} else if q.Cell != 0 && q.Cell != w.want.Owner {
-		err = w.withPeer(ctx, q.Cell, func(peer replica.Peer) (err error) { s, err = w.replica.Fetch(peer, id); return err })
+		err = w.withPeer(ctx, q.Cell, func(peer filereplica.Peer) (err error) { s, err = w.replica.Fetch(peer, id); return err })
 	}
 
 	if err == nil {

@@ -6,15 +6,15 @@ import (
 
 	"colloid.net/internal/diskbudget"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
+	"colloid.net/volumed/filereplica"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/volume"
 )
 
 // prepareUndo makes sure that the disk can hold a snapshot of data that a running workload still uses. How much of that
 // is new shows only by storing it, so unless all of its bytes would fit, this calls take for an automatic snapshot. The
 // snapshot after the workload has stopped then adds little, and may use a part of the reserve until the next turn.
-func prepareUndo(r *replica.Replica, directory string, bytes int64, take func() error) error {
+func prepareUndo(r *filereplica.Replica, directory string, bytes int64, take func() error) error {
 	d, err := diskbudget.Measure(directory)
 	if err != nil {
 		return err
@@ -30,12 +30,12 @@ func prepareUndo(r *replica.Replica, directory string, bytes int64, take func() 
 }
 
 // stage unpacks a snapshot for a restore. It evicts no snapshot for one that would not fit anyway.
-func (w *worker) stage(ctx context.Context, s *snapshot.Snapshot) error {
+func (w *worker) stage(ctx context.Context, s *filesnapshot.Snapshot) error {
 	return w.withRoomFor(s, func() error { return w.replica.Stage(ctx, s) })
 }
 
 // withRoomFor runs work if the disk can hold the files of a snapshot.
-func (w *worker) withRoomFor(s *snapshot.Snapshot, work func() error) error {
+func (w *worker) withRoomFor(s *filesnapshot.Snapshot, work func() error) error {
 	bytes, _, err := s.Footprint(w.replica.Store)
 	if err != nil {
 		return err

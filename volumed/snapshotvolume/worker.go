@@ -18,8 +18,8 @@ import (
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
+	"colloid.net/volumed/filereplica"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/volume"
 )
 
@@ -133,7 +133,7 @@ func (w *worker) record(err error) {
 	}
 
 	delay := min(retryMin<<min(w.failures, 10), retryMax)
-	if errors.Is(err, snapshot.ErrSlow) { // every attempt pauses the workload
+	if errors.Is(err, filesnapshot.ErrSlow) { // every attempt pauses the workload
 		delay = min(max(interval(w.want), retryMax)<<min(w.slowFailures, 10), slowRetryMax)
 		w.failures = volume.ReportAfter
 		w.slowFailures++
@@ -151,7 +151,7 @@ func (w *worker) publish() {
 	}
 
 	problem := cmp.Or(w.damage, w.oversized)
-	damage, _ := errors.AsType[*replica.DamageError](w.damage)
+	damage, _ := errors.AsType[*filereplica.DamageError](w.damage)
 	damaged := damage != nil && damage.Head
 	if w.failures >= volume.ReportAfter && !damaged {
 		problem = w.failure
@@ -267,7 +267,7 @@ func (w *worker) own() error {
 	}
 
 	// A new volume gets its first snapshots in quick succession, because it cannot fail over without one.
-	if !w.used && !w.replica.Head().Used && snapshot.HasData(w.live()) {
+	if !w.used && !w.replica.Head().Used && filesnapshot.HasData(w.live()) {
 		w.used, w.ramp = true, time.Second/2
 	}
 
@@ -283,7 +283,7 @@ func (w *worker) own() error {
 	}
 
 	w.served = w.want.Request // also after a failure: the final snapshot of a move needs no freeze
-	return w.snapshot(w.ctx, w.freeze, replica.Purpose{Reason: reason, Round: round})
+	return w.snapshot(w.ctx, w.freeze, filereplica.Purpose{Reason: reason, Round: round})
 }
 
 // dueRound returns the instant of the round that needs a snapshot now, or zero. As for synchronous volumes, rounds begin at the
@@ -309,10 +309,10 @@ func (w *worker) freeze(ctx context.Context) (context.Context, func() error, err
 	return w.users.freeze(ctx, w.freezeLimit())
 }
 
-func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, why replica.Purpose) error {
+func (w *worker) snapshot(ctx context.Context, freeze filesnapshot.Freezer, why filereplica.Purpose) error {
 	began := time.Now()
 	w.users.beginCapture()
-	var capture *snapshot.Capture
+	var capture *filesnapshot.Capture
 	err := w.replica.WithRoom(func() (err error) {
 		capture, err = w.replica.Snapshot(ctx, freeze, why)
 		return err
@@ -392,7 +392,7 @@ func (w *worker) follow() error {
 }
 
 func (w *worker) copyHead(target cas.Hash) error {
-	return w.withPeer(w.ctx, cmp.Or(w.want.Source, w.want.Owner), func(peer replica.Peer) error {
+	return w.withPeer(w.ctx, cmp.Or(w.want.Source, w.want.Owner), func(peer filereplica.Peer) error {
 		if err := w.replica.Follow(w.ctx, peer, target); err != nil {
 			return err
 		}
@@ -418,7 +418,7 @@ func (w *worker) copyHistory() {
 
 	id := w.missed[0]
 	w.missed = w.missed[1:]
-	err := w.withPeer(w.ctx, cmp.Or(w.want.Source, w.want.Owner), func(peer replica.Peer) error {
+	err := w.withPeer(w.ctx, cmp.Or(w.want.Source, w.want.Owner), func(peer filereplica.Peer) error {
 		return w.replica.CopyAncestor(peer, id)
 	})
 	if err != nil {
@@ -433,12 +433,12 @@ func (w *worker) retire() error {
 	if w.host.MayDelete() != nil {
 		return nil
 	}
-	if w.want.Protect && time.Since(w.began) < replica.ProtectFor {
+	if w.want.Protect && time.Since(w.began) < filereplica.ProtectFor {
 		return nil
 	}
 
 	if !w.retired {
-		err := w.withPeer(w.ctx, w.want.Owner, func(peer replica.Peer) error {
+		err := w.withPeer(w.ctx, w.want.Owner, func(peer filereplica.Peer) error {
 			return w.replica.Retire(w.ctx, peer, cas.HashOf(w.want.Target))
 		})
 		if err != nil {
@@ -468,10 +468,10 @@ func (w *worker) withRepair(ctx context.Context, work func() error) error {
 }
 
 func (w *worker) repair(ctx context.Context) {
-	w.damage = w.replica.Repair(func(yield func(replica.Peer) bool) {
+	w.damage = w.replica.Repair(func(yield func(filereplica.Peer) bool) {
 		more := true
 		for _, cell := range w.want.Peers {
-			err := w.withPeer(ctx, cell, func(peer replica.Peer) error { more = yield(peer); return nil })
+			err := w.withPeer(ctx, cell, func(peer filereplica.Peer) error { more = yield(peer); return nil })
 			if err != nil {
 				ratelog.Warn("cannot reach a peer for a repair", "volume", w.name, "cell", fmt.Sprintf("%016x", cell), "error", err)
 			}

@@ -15,8 +15,8 @@ import (
 	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/archive"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/holder"
-	"colloid.net/volumed/replica"
 	"colloid.net/volumed/volume"
 )
 
@@ -317,7 +317,7 @@ func (g *group) applyStaged(ctx context.Context, device *holder.Session) error {
 // countingDevice reports its writes as the progress of a replica.
 type countingDevice struct {
 	blockDevice
-	replica *replica.Replica
+	replica *filereplica.Replica
 }
 
 func (d countingDevice) WriteAt(p []byte, offset int64) (int, error) {

@@ -11,8 +11,8 @@ import (
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/holder"
-	"colloid.net/volumed/replica"
 	"colloid.net/volumed/volume"
 )
 
@@ -181,6 +181,6 @@ func (d *device) finish(q *volumepb.Request) {
 }
 
 // purposeOfResult describes the snapshot of the data that a request writes.
-func purposeOfResult(q *volumepb.Request) replica.Purpose {
-	return replica.Purpose{Reason: volumepb.ReasonAfterRestore, Label: volume.LabelOf(q)}
+func purposeOfResult(q *volumepb.Request) filereplica.Purpose {
+	return filereplica.Purpose{Reason: volumepb.ReasonAfterRestore, Label: volume.LabelOf(q)}
 }

@@ -19,7 +19,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/volume"
 )
 
@@ -116,7 +116,7 @@ func (d *Driver) openHistory(s *helper.Session, want *volumepb.History, director
 		return
 	}
 
-	var r *replica.Replica
+	var r *filereplica.Replica
 	d.openings.Begin(d.host, want.Group, want, func() (err error) {
 		select {
 		case <-d.host.Process.Cleanups.Done(directory):
@@ -124,7 +124,7 @@ func (d *Driver) openHistory(s *helper.Session, want *volumepb.History, director
 			return d.host.Context.Err()
 		}
 
-		r, err = replica.Open(directory)
+		r, err = filereplica.Open(directory)
 		if err != nil {
 			return err
 		}
@@ -144,7 +144,7 @@ func (d *Driver) openHistory(s *helper.Session, want *volumepb.History, director
 	})
 }
 
-func (d *Driver) addHistory(name, directory string, r *replica.Replica, exists bool) *group {
+func (d *Driver) addHistory(name, directory string, r *filereplica.Replica, exists bool) *group {
 	if previous := d.groups[name]; previous != nil {
 		previous.cancel() // another volume had this name
 	}

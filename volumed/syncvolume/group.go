@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/volumepb"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/volume"
 )
 
@@ -26,7 +26,7 @@ type group struct {
 	host            *volume.Host
 	name, directory string
 	// replica has no snapshots. It keeps the volume's events, and a backup of files while that is being restored.
-	replica  *replica.Replica
+	replica  *filereplica.Replica
 	ctx      context.Context // cancelled when the volume is closed
 	cancel   context.CancelFunc
 	wake     chan struct{}

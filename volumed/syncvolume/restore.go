@@ -17,9 +17,9 @@ import (
 	"colloid.net/volumed/archive"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
+	"colloid.net/volumed/filereplica"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/holder"
-	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
 	"colloid.net/volumed/volume"
 )
 
@@ -58,7 +58,7 @@ func (g *group) findSource(ctx context.Context, q *volumepb.Request) (source, er
 
 	s, exists := listing.Find(volumepb.SnapshotNumber(id))
 	if !exists {
-		return source{}, fmt.Errorf("%w: %.6x", replica.ErrNoSnapshot, id)
+		return source{}, fmt.Errorf("%w: %.6x", filereplica.ErrNoSnapshot, id)
 	}
 
 	own := source{summary: summaryOf(s)}
@@ -94,7 +94,7 @@ func (g *group) copySource(ctx context.Context, q *volumepb.Request) (source, er
 }
 
 // stagedSource returns the backup of a snapshot volume, which OPERATION_RECEIVE has rebuilt in the chunk store.
-func (g *group) stagedSource(ctx context.Context, q *volumepb.Request, s *snapshot.Snapshot) source {
+func (g *group) stagedSource(ctx context.Context, q *volumepb.Request, s *filesnapshot.Snapshot) source {
 	store := g.replica.Store
 	var bytes, inodes int64
 	check := func() (err error) {
@@ -183,7 +183,7 @@ func undoFor(q *volumepb.Request, present *contents) holder.Undo {
 	case volumepb.Operation_OPERATION_REPAIR:
 		reason = volumepb.ReasonBeforeRepair
 	}
-	return holder.Undo{Snapshot: new(present.snapshot(replica.Purpose{Reason: reason}))}
+	return holder.Undo{Snapshot: new(present.snapshot(filereplica.Purpose{Reason: reason}))}
 }
 
 // checkRollback reads all that a rollback needs, and checks for space.
@@ -228,7 +228,7 @@ func (g *group) checkLoss(ctx context.Context, q *volumepb.Request, id uint64, l
 	}
 
 	err := g.withView(ctx, id, func(view string) error {
-		return snapshot.ExportTree(ctx, view, archive.CountProgress(g.replica), func() error { return volume.ConfirmReads(view) })
+		return filesnapshot.ExportTree(ctx, view, archive.CountProgress(g.replica), func() error { return volume.ConfirmReads(view) })
 	})
 	if err != nil {
 		return fmt.Errorf("%w, and not all of its files can be read (%v)\n"+
@@ -395,7 +395,7 @@ func (g *group) importBlocks(ctx context.Context, q *volumepb.Request, size, nee
 
 		return d.attach(func(root string) error {
 			if len(lost) > 0 {
-				g.replica.NoteIncomplete(snapshot.DescribeLoss(ctx, root, lost))
+				g.replica.NoteIncomplete(filesnapshot.DescribeLoss(ctx, root, lost))
 			}
 			return archive.ArrangeTree(root, q)
 		})
@@ -413,14 +413,14 @@ func (g *group) restoreDirectory(ctx context.Context, q *volumepb.Request, id ui
 
 	return g.withView(ctx, id, func(view string) error {
 		paths := [][]byte{[]byte(q.Volume)}
-		needed, err := snapshot.MeasureTree(ctx, view, paths)
+		needed, err := filesnapshot.MeasureTree(ctx, view, paths)
 		if err != nil {
 			return fmt.Errorf("nothing was changed: %w", err)
 		}
 
 		unpack := func(tree string) error {
 			dropped, err := archive.UnpackExport(tree, g.replica, 0, func(w io.Writer) error {
-				return snapshot.ExportTree(ctx, view, w, func() error { return volume.ConfirmReads(view) }, paths...)
+				return filesnapshot.ExportTree(ctx, view, w, func() error { return volume.ConfirmReads(view) }, paths...)
 			})
 			if err == nil && dropped != "" {
 				g.replica.NoteIncomplete(dropped)

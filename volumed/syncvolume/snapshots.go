@@ -13,8 +13,8 @@ import (
 	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/archive"
+	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/holder"
-	"colloid.net/volumed/replica"
 	"colloid.net/volumed/volume"
 )
 
@@ -74,7 +74,7 @@ type contents struct {
 }
 
 // snapshot returns the description of a snapshot with these contents.
-func (c *contents) snapshot(why replica.Purpose) holder.Snapshot {
+func (c *contents) snapshot(why filereplica.Purpose) holder.Snapshot {
 	inodes := c.Files - c.Ffree
 	return holder.Snapshot{
 		Reason: why.Reason, Label: why.Label.GetId(), Release: why.Label.GetRelease(), IsGood: why.Label.GetGood(),
@@ -117,7 +117,7 @@ func (g *group) sync(ctx context.Context) error {
 }
 
 // snapshot takes a snapshot, or returns one that will do; see holder.Session.Take. The caller has the turn.
-func (g *group) snapshot(ctx context.Context, why replica.Purpose) (taken holder.Snapshot, err error) {
+func (g *group) snapshot(ctx context.Context, why filereplica.Purpose) (taken holder.Snapshot, err error) {
 	measure := g.measure
 	if volumepb.IsUndo(why.Reason) {
 		measure = g.measureIfMounted
@@ -188,7 +188,7 @@ func (g *group) snapshotIfDue(ctx context.Context, want *volumepb.History) {
 		}
 	}
 	if err == nil {
-		_, err = g.snapshot(ctx, replica.Purpose{Round: round})
+		_, err = g.snapshot(ctx, filereplica.Purpose{Round: round})
 	}
 	if err != nil && ctx.Err() == nil {
 		ratelog.Warn("cannot take a scheduled snapshot yet", "volume", g.name, "error", err)
@@ -232,7 +232,7 @@ func (g *group) requestedSnapshot(ctx context.Context, q *volumepb.Request, resu
 	return err
 }
 
-func (g *group) snapshotFor(ctx context.Context, q *volumepb.Request, why replica.Purpose) (taken holder.Snapshot, err error) {
+func (g *group) snapshotFor(ctx context.Context, q *volumepb.Request, why filereplica.Purpose) (taken holder.Snapshot, err error) {
 	if q.Since != 0 && g.last.time.After(time.Unix(0, q.Since)) {
 		listing, err := g.list(ctx)
 		if err != nil {

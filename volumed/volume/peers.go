@@ -12,7 +12,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 )
 
 // PeerTimeout is how long a peer may take to send the next bytes of a reply.
@@ -27,12 +27,12 @@ func (h *Host) DialUnit(ctx context.Context, t api.Transfer) *os.File {
 }
 
 // WithPeer connects to a peer, and passes it to work.
-func (h *Host) WithPeer(ctx context.Context, peer replica.Peer, work func(replica.Peer) error) error {
+func (h *Host) WithPeer(ctx context.Context, peer filereplica.Peer, work func(filereplica.Peer) error) error {
 	return h.WithSlowPeer(ctx, peer, PeerTimeout, work)
 }
 
 // WithSlowPeer is like WithPeer for a peer that may be silent for the given time.
-func (h *Host) WithSlowPeer(ctx context.Context, peer replica.Peer, timeout time.Duration, work func(replica.Peer) error) error {
+func (h *Host) WithSlowPeer(ctx context.Context, peer filereplica.Peer, timeout time.Duration, work func(filereplica.Peer) error) error {
 	unreachable := fmt.Errorf("no connection to volumed on %016x", peer.Cell)
 	file := h.dial(ctx, peer.Cell, "")
 	if file == nil {

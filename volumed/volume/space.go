@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/ratelog"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 )
 
 // SpaceRemedy ends the text of an error about a host's full disk.
@@ -21,7 +21,7 @@ var ErrNoRoomForUndo = errors.New("nothing was changed, because the host's disk 
 type Trimmer struct{ due time.Time }
 
 // Run removes snapshots if the disk is short of space. name identifies the volume in the log.
-func (t *Trimmer) Run(r *replica.Replica, name string) {
+func (t *Trimmer) Run(r *filereplica.Replica, name string) {
 	// A disk can stay short for months, and each attempt reads the snapshots' lists of files.
 	const restFactor = 100
 

@@ -11,7 +11,7 @@ import (
 
 	"colloid.net/internal/helper"
 	"colloid.net/ipc/volumepb"
-	"colloid.net/volumed/replica"
+	"colloid.net/volumed/filereplica"
 )
 
 // Driver runs the volumes of one kind on a host. Handle, Connected and Report are called in Process.Do, and must not wait for
@@ -39,7 +39,7 @@ const progressInterval = 200 * time.Millisecond
 type Operation func(ctx context.Context, result *volumepb.Reply) error
 
 // Operate executes an operator's request, reports its progress, and cancels it if the operator disconnects.
-func Operate(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, perform Operation) (*volumepb.Reply, error) {
+func Operate(ctx context.Context, conn *volumepb.Conn, r *filereplica.Replica, perform Operation) (*volumepb.Reply, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
