@@ -29,7 +29,7 @@ linters:
       # The CLI's commands have one way to wait.
       - path-except: ^cli/
         linters: [forbidigo]
-      - path: ^cli/(client|host)/|_test\.go
+      - path: ^cli/(client|host|verify)/|_test\.go
         linters: [forbidigo]
       # A test is a list of cases and checks, which gocognit counts as branches. Its assertions catch a failed set-up.
       - path: _test\.go

@@ -555,7 +555,7 @@ func liarsOf(script string) []string {
 	case strings.Contains(script, "cells add"):
 		return []string{"host1", clitest.NewHost}
 	case strings.HasPrefix(script, "!"):
-		return []string{"host1", "host2"} // the second is the witness
+		return []string{"host1", "host2"} // the second confirms the first
 	}
 	return []string{"host1"}
 }

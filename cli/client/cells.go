@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"colloid.net/cli/exit"
+	"colloid.net/cli/verify"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
@@ -38,8 +39,8 @@ func (s *Session) ResolveCell(name string) (string, error) {
 		}
 		return cell.ID, err
 	})
-	if errors.Is(err, ErrDisagreement) {
-		return "", exit.Errorf(exit.Failed, "%w about which cell is %.80q\n  Name it by its full ID.", ErrDisagreement, name)
+	if errors.Is(err, verify.ErrDisagreement) {
+		return "", exit.Errorf(exit.Failed, "%w about which cell is %.80q\n  Name it by its full ID.", verify.ErrDisagreement, name)
 	}
 	return id, err
 }

@@ -62,8 +62,8 @@ type Session struct {
 
 	link      *link // nil for the local cell
 	mode      *trustMode
-	isAlone   bool // it asks no witnesses
-	isWitness bool
+	isAlone   bool // it asks no peers
+	isPeer    bool
 	distrusts bool // see Distrusting
 
 	transaction  *transaction // see atomically

@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"colloid.net/cli/filetree"
 	"colloid.net/internal/safepath"
@@ -70,25 +68,6 @@ func (a *App) obtainConsent(root, path string, consent Consent) error {
 		a.Talk("warning: your answer is not remembered: %v", err)
 	}
 	return nil
-}
-
-// askOnce asks a question, unless an earlier one was answered with no. It reads no input beyond the answer.
-func (a *App) askOnce(format string, arguments ...any) (isYes bool) {
-	if a.hasDeclined || a.Input == nil {
-		return false
-	}
-	a.Talk(format, arguments...)
-
-	var line []byte
-	for next := make([]byte, 1); len(line) < 80; line = append(line, next[0]) {
-		if _, err := io.ReadFull(a.Input, next); err != nil || next[0] == '\n' {
-			break
-		}
-	}
-
-	answer := strings.ToLower(strings.TrimSpace(string(line)))
-	a.hasDeclined = answer != "y" && answer != "yes"
-	return !a.hasDeclined
 }
 
 // readConsents treats a missing or corrupt file as an empty one, which only repeats the questions.

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"colloid.net/cli/exit"
+	"colloid.net/cli/verify"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -18,7 +19,7 @@ import (
 // Registers holds some workloads as they were at one moment, and the signatures that were in effect.
 type Registers struct {
 	session  *Session
-	verified *Verified // nil if the cluster requires no signatures
+	verified *verify.Verified // nil if the cluster requires no signatures
 	stored   map[string]*Stored
 	accepted map[string][]byte // by key, the values that have passed Validate
 }
@@ -81,7 +82,7 @@ func (r *Registers) read(keys []string) (err error) {
 		switch {
 		case r.stored[key] != nil:
 		case r.needsSignatures() && isWorkload(key):
-			r.stored[key] = r.verified.stored(key)
+			r.stored[key] = storedIn(r.verified, key)
 		default:
 			r.stored[key], err = r.session.Get(key)
 		}
@@ -170,7 +171,7 @@ func (r *Registers) Validate(key string, value []byte) error {
 		return err
 	}
 
-	g, err := r.verified.Signer(r.session)
+	g, err := r.session.Signer(r.verified)
 	if err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ type link struct {
 	self        api.CellSelf // as reported on connecting
 	hasPeers    bool
 	mode        *trustMode
-	witnesses   *witnesses // nil unless this is the cell that the run uses
+	peers       *peers // nil unless this is the cell that the run uses
 
 	hasDissented atomic.Bool // see warnOfDissent
 }
@@ -146,7 +146,7 @@ func (a *App) chooseCell(target *Context) (*link, error) {
 		}
 
 		chosen.mode.target = target
-		chosen.witnesses = newWitnesses(a, target, chosen, failed)
+		chosen.peers = newPeers(a, target, chosen, failed)
 		if !target.Root.IsZero() {
 			a.learnRevocations(target, chosen)
 		}

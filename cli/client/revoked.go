@@ -13,7 +13,7 @@ import (
 // A stolen host still answers SSH, and can hide that it was revoked. Before the CLI uses a host of a context, it
 // therefore asks another one. A revocation counts only with an admin's signature, so no host can slander the others.
 
-// learnRevocations drops the hosts from a context that the chosen cell, or a witness, proves to be revoked.
+// learnRevocations drops the hosts from a context that the chosen cell, or a peer, proves to be revoked.
 func (a *App) learnRevocations(target *Context, chosen *link) {
 	var views []*trust.View
 	if s, err := a.sessionOn(chosen); err == nil {
@@ -22,16 +22,16 @@ func (a *App) learnRevocations(target *Context, chosen *link) {
 	}
 
 	isConfirmed := false
-	for witness := range chosen.witnesses.all(1) {
-		view := revocationsAt(witness)
+	for peer := range chosen.peers.all(1) {
+		view := revocationsAt(peer)
 		views = append(views, view)
 		if view != nil {
-			isConfirmed = isInTouch(&witness.link.self)
+			isConfirmed = isInTouch(&peer.link.self)
 			break
 		}
 	}
 	if !isConfirmed && len(target.Cells) > 1 {
-		chosen.witnesses.warnAlone()
+		chosen.peers.warnAlone()
 	}
 
 	var revoked []string

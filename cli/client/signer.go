@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"colloid.net/cli/exit"
+	"colloid.net/cli/verify"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
 
 // Signer signs statements with the operator's key, on the basis of verified ones.
 type Signer struct {
-	*Verified
+	*verify.Verified
 	Session *Session
 	Cell    trust.ID // the session's own
 	Key     ed25519.PrivateKey
@@ -29,7 +30,7 @@ func NewSigner(s *Session, prefix string) (*Signer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return v.Signer(s)
+	return s.Signer(v)
 }
 
 // NewRosterSigner prepares to change the roster, which signs everything again.
@@ -38,25 +39,25 @@ func NewRosterSigner(s *Session) (*Signer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return v.Signer(s)
+	return s.Signer(v)
 }
 
 // VerifyAll is like Verify for all subjects. It asks every host that answers, because an outdated roster has the keys that
 // were removed since.
-func (s *Session) VerifyAll() (*Verified, error) { return s.verify("", true) }
+func (s *Session) VerifyAll() (*verify.Verified, error) { return s.verify("", true) }
 
 // Signer returns a signer that has the operator's key.
-func (v *Verified) Signer(s *Session) (*Signer, error) {
+func (s *Session) Signer(v *verify.Verified) (*Signer, error) {
 	key, err := OperatorKey(s.App)
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "this cluster requires a signature from a key in `colloid trust show`: %v", err)
 	}
 
-	if w := s.witnesses(); w != nil && s.link.hasPeers && !v.IsConfirmed {
+	if w := s.peers(); w != nil && s.link.hasPeers && !v.IsConfirmed {
 		w.warnAlone()
 	}
 
-	cell := v.localCell
+	cell := v.LocalCell()
 	if s.link != nil {
 		_ = cell.UnmarshalText([]byte(s.Cell())) // connect has checked its form
 	}
@@ -77,7 +78,7 @@ func (g *Signer) Draft(subject string, value []byte) *trust.Statement {
 
 // Sign fails if the cluster would refuse the statement.
 func (g *Signer) Sign(s *trust.Statement) error {
-	if !g.isChecked {
+	if !g.IsChecked() {
 		return fmt.Errorf("sign %s: its basis was not verified", s.Subject)
 	}
 
@@ -161,7 +162,7 @@ func (s *Session) LastGood(key string) (trust.Digest, error) {
 		}
 		return sha256.Sum256(LiveValues(good)[0].Value), nil
 	})
-	if errors.Is(err, ErrDisagreement) {
+	if errors.Is(err, verify.ErrDisagreement) {
 		return trust.Digest{}, nil
 	}
 	return digest, err
@@ -194,14 +195,14 @@ func (g *Signer) rollback(key string) (digest trust.Digest, err error) {
 // compact frees the keys of workloads that were deleted a while ago, which no cell can do without a signature.
 func (s *Session) compact() error {
 	g, err := NewSigner(s, "")
-	if err != nil || !g.isSettled {
+	if err != nil || !g.IsSettled() {
 		return err
 	}
 
 	// A range must not cover a workload that exists, with or without a valid signature.
 	existing := g.Clone()
 	for _, key := range g.Unsigned() {
-		existing.Heads[key] = g.unsigned[key]
+		existing.Heads[key] = g.UnsignedHeads(key)
 	}
 
 	o, _ := g.Operator(trust.PublicKey(g.Key))

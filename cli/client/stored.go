@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"colloid.net/cli/exit"
+	"colloid.net/cli/verify"
 	"colloid.net/internal/dotdigest"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -15,7 +16,7 @@ import (
 type entries = api.Entries
 
 // Stored holds the values of a key, in a state that a command may act on. In a remote cluster that requires signatures, a
-// workload's values come from [Verified] statements, and those of any other key from two hosts.
+// workload's values come from verified statements, and those of any other key from two hosts.
 type Stored struct {
 	entries
 	// IsUnsigned is set if the hosts show a workload without a valid signature.
@@ -34,12 +35,12 @@ func (st *Stored) CheckSigned() error {
 		NameOf(st.Key))
 }
 
-// stored returns the register that a cell makes of a workload's statements.
-func (v *Verified) stored(key string) *Stored {
+// storedIn returns the register that a cell makes of a workload's statements.
+func storedIn(v *verify.Verified, key string) *Stored {
 	st := &Stored{entries: entries{Key: key}, isChecked: true, isConcise: true}
 	heads := v.Heads[key]
 	if len(heads) == 0 {
-		heads = v.unsigned[key]
+		heads = v.UnsignedHeads(key)
 		st.IsUnsigned = len(heads) > 0
 	}
 
@@ -82,7 +83,7 @@ func (s *Session) Get(key string) (*Stored, error) {
 		if err != nil {
 			return nil, err
 		}
-		return v.stored(key), nil
+		return storedIn(v, key), nil
 	}
 
 	return AgreeOn(s, key, func(host *Session) (*Stored, error) { return host.get(key) }, distinctValues)

@@ -1,9 +1,6 @@
 package client
 
 import (
-	"slices"
-
-	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 )
 
@@ -26,7 +23,7 @@ func FindStrays(s *Session, name string) (keys []string, err error) {
 	name = s.Qualify(name)
 	for _, kind := range WorkloadKinds {
 		key := workload.Key(kind, NameOf(name))
-		if (name == key || name == NameOf(key)) && v.strays[key] {
+		if (name == key || name == NameOf(key)) && v.IsStray(key) {
 			keys = append(keys, key)
 		}
 	}
@@ -43,19 +40,4 @@ func DeleteStray(s *Session, key string) error {
 		return s.changedError(key)
 	}
 	return g.Store(g.Draft(key, nil))
-}
-
-// findStrays returns the subjects that have a value in some view, and no statement in a verified store.
-func findStrays(verified *trust.Store, views []*trust.View) map[string]bool {
-	hasValue := func(s *trust.Statement) bool { return s != nil && len(s.Value) > 0 }
-
-	strays := map[string]bool{}
-	for _, view := range views {
-		for subject, heads := range view.Heads {
-			if len(verified.Heads[subject]) == 0 && slices.ContainsFunc(heads, hasValue) {
-				strays[subject] = true
-			}
-		}
-	}
-	return strays
 }

@@ -36,7 +36,7 @@ type waiting struct {
 
 // Do sends a request like [api.Client.Do], and repeats it for up to 30 s while the cell refuses it with [api.ErrorAgain].
 func (s *Session) Do(code api.Code, payload []byte) (reply []byte, err error) {
-	if s.isWitness { // another can take its place, so it must not hold up the command
+	if s.isPeer { // another can take its place, so it must not hold up the command
 		return s.Client.Do(code, payload)
 	}
 

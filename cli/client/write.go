@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"colloid.net/cli/verify"
 	"colloid.net/ipc/api"
 )
 
@@ -44,8 +45,8 @@ func (c Change) request() (api.Code, api.WriteRequest, error) {
 }
 
 // isOutdated reports whether the statements of a workload differ from the basis.
-func (c Change) isOutdated(v *Verified) bool {
-	return !c.Force && len(v.Heads[c.Basis.Key]) > 0 && v.stored(c.Basis.Key).Digest != c.Basis.Digest
+func (c Change) isOutdated(v *verify.Verified) bool {
+	return !c.Force && len(v.Heads[c.Basis.Key]) > 0 && storedIn(v, c.Basis.Key).Digest != c.Basis.Digest
 }
 
 // A WorkloadWriter changes workloads, each at most once. Only package deploy uses it.
@@ -95,7 +96,7 @@ func (w *WorkloadWriter) Write(c Change) error {
 // Close ends the writes.
 func (w *WorkloadWriter) Close() {
 	s := w.registers.session
-	if w.signer != nil && w.signer.isSettled && !s.hasCompacted {
+	if w.signer != nil && w.signer.IsSettled() && !s.hasCompacted {
 		s.hasCompacted = true
 		_ = s.compact() // the writes do not depend on it, and the next command tries again
 	}
@@ -153,7 +154,7 @@ func (g *Signer) write(c Change) error {
 
 	request.Expect = api.ExpectAny
 	err = s.Deliver(NameOf(key), func(host *Session) error {
-		if !host.isWitness {
+		if !host.isPeer {
 			return first
 		}
 		return host.offer(api.CodeSignedWrite, request.Append(nil), statement)

@@ -9,10 +9,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // NetcheckDocument is the output of `network check -o json`.
@@ -91,7 +92,7 @@ func peersOf(status *api.Status) []api.CellInfo {
 // addPairs adds the paths of the session's cell, and of all other hosts that answer.
 func (d *NetcheckDocument) addPairs(s *client.Session, own *api.Status) {
 	views := []*api.Status{own}
-	for other := range s.Witnesses() {
+	for other := range s.Peers() {
 		if status, err := other.Status(false); err == nil {
 			views = append(views, status)
 		}

@@ -3,10 +3,10 @@ package cluster
 import (
 	"slices"
 
-	"colloid.net/cli/client"
-	"colloid.net/cli/volumes"
-	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/ipc/api"
 )
 
 // WaiveCommand returns `colloid cluster waive`.
@@ -41,7 +41,7 @@ func confirmRemoval(a *client.App, status *api.Status, cell string, yes bool) er
 	if !client.WarnOfLostProtections(a, status, cell) || yes {
 		return nil
 	}
-	return volumes.Confirm(a)
+	return a.Confirm()
 }
 
 // confirmLeave is confirmRemoval for the local cell.

@@ -172,7 +172,7 @@ func (r *policyReview) findOthers() error {
 	}
 
 	r.status = status
-	r.others = slices.Collect(r.session.Witnesses())
+	r.others = slices.Collect(r.session.Peers())
 	return nil
 }
 

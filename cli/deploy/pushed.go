@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/images"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -26,12 +25,12 @@ func noteApplied(a *client.App, steps []*plan.Step) {
 		}
 
 		next := a.NextImage(st.Name(), st.Spec.Image)
-		if found := next.Load(); found != nil && found.Replaces != images.Digest(st.Spec) {
+		if found := next.Load(); found != nil && found.Replaces != client.ImageDigest(st.Spec) {
 			next.Forget()
 		}
 
 		record := a.PushedImages().Find(st.Spec.Image)
-		if record == nil || record.Digest != images.Digest(st.Spec) || slices.Contains(record.Applied, st.Key) {
+		if record == nil || record.Digest != client.ImageDigest(st.Spec) || slices.Contains(record.Applied, st.Key) {
 			continue
 		}
 
@@ -99,7 +98,7 @@ func pushedImages(ctx context.Context, a *client.App, status *api.Status, steps 
 			continue
 		}
 
-		digest := images.Digest(st.Spec)
+		digest := client.ImageDigest(st.Spec)
 		if st.IsPushed || slices.ContainsFunc(status.Images, func(i api.PushedImage) bool { return i.Digest == digest }) {
 			pushed[digest] = st.Spec.Image
 		} else {
@@ -115,7 +114,7 @@ func pushedImages(ctx context.Context, a *client.App, status *api.Status, steps 
 	defer cancel()
 
 	question := operator.Request{Operation: operator.OperationMissing, Blobs: slices.Collect(maps.Keys(unknown))}
-	err := images.AskRunnerd(ctx, a, question, nil, func(r operator.Reply) {
+	err := client.AskRunnerd(ctx, a, question, nil, func(r operator.Reply) {
 		for _, digest := range r.Missing {
 			delete(unknown, digest)
 		}

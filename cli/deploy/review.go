@@ -12,7 +12,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
-	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -137,7 +136,7 @@ func (c *Change) Review(flags Flags, mustAsk bool) error {
 	if !hasQuestion || flags.Yes || flags.DryRun || flags.Seen != "" {
 		return nil
 	}
-	return volumes.Confirm(c.session.App)
+	return c.session.App.Confirm()
 }
 
 // digest identifies both the values that the steps replace and those that they write.

@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/plan"
+	"colloid.net/cli/verify"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -92,7 +93,7 @@ func readRegisters(s *client.Session, goal plan.Goal) (*client.Registers, error)
 			}
 
 			// Applying the file again is the remedy if a host has lost the secrets, so a disagreement only shortens the diff.
-			if err := s.Reveal(stored); err != nil && !errors.Is(err, client.ErrDisagreement) {
+			if err := s.Reveal(stored); err != nil && !errors.Is(err, verify.ErrDisagreement) {
 				return nil, err
 			}
 		}

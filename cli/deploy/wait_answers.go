@@ -9,7 +9,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/instances"
+	"colloid.net/cli/logs"
 	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -125,7 +125,7 @@ func (w *waiter) deadlineOf(project string) (deadline time.Duration, isConcerned
 func (w *waiter) routeFailure(ctx context.Context, routed *api.WorkloadStatus, route api.Route, deadline time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, lastLogTimeout)
 	defer cancel()
-	instances.ShowLastLines(ctx, w.session.App, routed.Key, routed.Digest, lastLogLines)
+	logs.ShowLastLines(ctx, w.session.App, routed.Key, routed.Digest, lastLogLines)
 
 	failure := cmp.Or(route.Probe.Failure, "no edge has received a response")
 	return &exit.Error{Code: exit.NeedsOperator, Lines: []string{

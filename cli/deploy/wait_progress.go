@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/instances"
+	"colloid.net/cli/logs"
 	"colloid.net/cli/output"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -122,5 +122,5 @@ func (w *waiter) showLog(ctx context.Context, now *api.WorkloadStatus) {
 	defer cancel()
 
 	w.transfers.Clear()
-	instances.ShowLastLines(ctx, w.session.App, now.Key, cmp.Or(now.Desired, now.Digest), lastLogLines)
+	logs.ShowLastLines(ctx, w.session.App, now.Key, cmp.Or(now.Desired, now.Digest), lastLogLines)
 }

@@ -86,7 +86,7 @@ func checkTags(ctx context.Context, s *client.Session) (*tagReport, error) {
 				continue
 			}
 
-			isPushed := slices.ContainsFunc(status.Images, func(i api.PushedImage) bool { return i.Digest == Digest(spec) })
+			isPushed := slices.ContainsFunc(status.Images, func(i api.PushedImage) bool { return i.Digest == client.ImageDigest(spec) })
 			if HasRegistry(spec) && !isPushed {
 				report.check(ctx, tags, client.NameOf(stored.Key), spec)
 			}
@@ -104,8 +104,8 @@ func (r *tagReport) check(ctx context.Context, tags *TagResolver, name string, s
 		r.failures = append(r.failures, fmt.Sprintf("cannot check %s of %s: %v", spec.Image, name, err))
 	case current.Loaded:
 		r.failures = append(r.failures, fmt.Sprintf("cannot check %s of %s: no registry has supplied it", spec.Image, name))
-	case current.Digest != Digest(spec):
-		r.outdated = append(r.outdated, OutdatedImage{spec.Project, name, spec.Image, Digest(spec), current.Digest})
+	case current.Digest != client.ImageDigest(spec):
+		r.outdated = append(r.outdated, OutdatedImage{spec.Project, name, spec.Image, client.ImageDigest(spec), current.Digest})
 	default:
 		r.checked++
 	}

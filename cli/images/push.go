@@ -165,7 +165,7 @@ func sendImage(ctx context.Context, a *client.App, name string, image *builder.I
 	}
 
 	var missing []string
-	if err := AskRunnerd(ctx, a, question, nil, func(r operator.Reply) { missing = r.Missing }); err != nil {
+	if err := client.AskRunnerd(ctx, a, question, nil, func(r operator.Reply) { missing = r.Missing }); err != nil {
 		return err
 	}
 

@@ -34,13 +34,13 @@ func NewTagResolver(s *client.Session) *TagResolver {
 // IsStrict reports whether one host's word is not enough, because the digest gets a signature and another host answers.
 func (t *TagResolver) IsStrict() bool {
 	isSigned, err := t.session.RequiresSignatures()
-	return (isSigned || err != nil) && t.session.HasWitness()
+	return (isSigned || err != nil) && t.session.HasPeer()
 }
 
-// askWitnesses yields the answers of the other hosts.
-func (t *TagResolver) askWitnesses(ctx context.Context, request operator.Request) iter.Seq[answer] {
+// askPeers yields the answers of the other hosts.
+func (t *TagResolver) askPeers(ctx context.Context, request operator.Request) iter.Seq[answer] {
 	return func(yield func(answer) bool) {
-		for s := range t.session.Witnesses() {
+		for s := range t.session.Peers() {
 			next := collectAnswer(func(each func(operator.Reply)) error { return s.Relay.Runnerd(ctx, request, nil, each) })
 			next.host = s.Path
 			if !yield(next) {
@@ -54,13 +54,13 @@ func (t *TagResolver) askWitnesses(ctx context.Context, request operator.Request
 // then counts: it cannot change the running image, and the workload must not lose its VOLUMEs.
 func (t *TagResolver) Inspect(ctx context.Context, reference string) (*operator.Resolved, error) {
 	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
-	first := collectAnswer(func(each func(operator.Reply)) error { return AskRunnerd(ctx, t.app, request, nil, each) })
+	first := collectAnswer(func(each func(operator.Reply)) error { return client.AskRunnerd(ctx, t.app, request, nil, each) })
 	if !t.IsStrict() {
 		return first.resolved, first.err
 	}
 
 	seen := []answer{first}
-	for next := range t.askWitnesses(ctx, request) {
+	for next := range t.askPeers(ctx, request) {
 		isSame := func(a answer) bool { return a.err == nil && slices.Equal(a.resolved.Volumes, next.resolved.Volumes) }
 		if next.err == nil && slices.ContainsFunc(seen, isSame) {
 			return next.resolved, nil
@@ -124,7 +124,7 @@ func (t *TagResolver) lookUp(ctx context.Context, request operator.Request) (*op
 		resolveHere = t.registries.ResolveDigest
 	}
 
-	first := collectAnswer(func(each func(operator.Reply)) error { return AskRunnerd(ctx, t.app, request, nil, each) })
+	first := collectAnswer(func(each func(operator.Reply)) error { return client.AskRunnerd(ctx, t.app, request, nil, each) })
 
 	// A local runnerd is root or the operator on the machine that has the key, so it is as trustworthy as this process.
 	failure, _ := errors.AsType[*exit.Error](first.err)
@@ -142,7 +142,7 @@ func (t *TagResolver) lookUp(ctx context.Context, request operator.Request) (*op
 		return own, nil
 	}
 
-	chosen, isConfirmed := agree(first, t.askWitnesses(ctx, request), t.IsStrict())
+	chosen, isConfirmed := agree(first, t.askPeers(ctx, request), t.IsStrict())
 	if chosen.isFromRegistry() && !isConfirmed && !request.DigestOnly { // such a digest is only compared, and never signed
 		t.app.Talk("warning: only %s could resolve %s, so nothing confirms its digest; on this machine: %s",
 			chosen.host, reference, output.Printable(ownErr.Error()))

@@ -36,7 +36,7 @@ func (f *StreamFlags) WantsTerminal(a *client.App) bool {
 	if f.set.Changed("no-tty") || f.set.Changed("no-TTY") {
 		return !f.noTerminal
 	}
-	return f.terminal && HasTerminalInput(a) && output.IsTerminal(a.Output)
+	return f.terminal && a.IsInteractive() && output.IsTerminal(a.Output)
 }
 
 // indexFlag is Compose's --index, which counts the containers of a service from 1.

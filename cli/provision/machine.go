@@ -5,23 +5,21 @@
 package provision
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
-	"golang.org/x/term"
 )
 
 // machine is a host that the operator can log in to as root, or as a user with sudo.
@@ -189,9 +187,7 @@ func (c *consent) register(command *cobra.Command) {
 
 // ask reports whether to go on. It asks only if standard input is a terminal.
 func (c *consent) ask(a *client.App) (bool, error) {
-	file, isFile := a.Input.(*os.File)
-	interactive := isFile && term.IsTerminal(int(file.Fd()))
-	if c.dryRun || c.yes || c.onlyCompletes || !interactive {
+	if c.dryRun || c.yes || c.onlyCompletes || !a.IsInteractive() {
 		return !c.dryRun, nil
 	}
 
@@ -199,26 +195,17 @@ func (c *consent) ask(a *client.App) (bool, error) {
 		return c.askAboutRest(a)
 	}
 
-	fmt.Fprint(a.Errors, "Continue? [y/N] ")
-	if !readYes(a) {
-		return false, unchanged()
-	}
-	return true, nil
+	err := a.Confirm()
+	return err == nil, err
 }
 
 // askAboutRest asks the question of a command that has already done a part of its work.
 func (c *consent) askAboutRest(a *client.App) (bool, error) {
-	a.Talk("%s. Also make the changes above? [y/N]", c.done)
-	if !readYes(a) {
+	if a.Ask("%s. Also make the changes above? [y/N]", c.done) != client.Yes {
 		return false, exit.Errorf(exit.Failed, "%s, but the changes above were not made\n"+
 			"  Review the cluster file, and run `colloid cluster apply`.", c.done)
 	}
 	return true, nil
-}
-
-func readYes(a *client.App) bool {
-	answer, _ := bufio.NewReader(a.Input).ReadString('\n') // the end of input means no
-	return slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer)))
 }
 
 // selectedCluster returns the hosts that the context or --ssh selects.

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
 )
 
@@ -57,6 +56,6 @@ func (c *consent) confirm(a *client.App, risks []string) (bool, error) {
 		return c.askAboutRest(a)
 	}
 
-	err := volumes.Confirm(a)
+	err := a.Confirm()
 	return err == nil, err
 }

@@ -4,12 +4,14 @@ import (
 	"context"
 	"slices"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/security"
+	"colloid.net/cli/verify"
 	"colloid.net/internal/trust"
-	"github.com/spf13/cobra"
 )
 
 // RecoverCommand returns `colloid trust recover`.
@@ -141,7 +143,7 @@ func (c *change) hasRecovered(lost []string) bool {
 
 // verifiedState returns the statements that lead to the file's root key, and a session for storing new ones. It asks
 // every member, so that no single one can hide a revision or a revocation.
-func (c *change) verifiedState() (*client.Verified, *client.Session, error) {
+func (c *change) verifiedState() (*verify.Verified, *client.Session, error) {
 	if c.seed == nil {
 		return nil, nil, c.seedErr
 	}
@@ -161,7 +163,7 @@ func (c *change) verifiedState() (*client.Verified, *client.Session, error) {
 		views = append(views, view)
 	}
 
-	verified := client.VerifyViews(c.file.Root, views)
+	verified := verify.Views(c.file.Root, "", views)
 	if verified.Epoch == 0 || verified.Cluster.String() != c.file.Cluster {
 		return nil, nil, unchanged("no host that you can log in to as root has a roster from the root key in " + c.path)
 	}

@@ -3,17 +3,15 @@ package provision
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
-	"unicode/utf8"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
-	"github.com/spf13/cobra"
-	"golang.org/x/term"
 )
 
 // RegistryCommands returns `colloid images login` and `colloid images logout`.
@@ -47,7 +45,7 @@ stay out of the cluster's state. The cluster file gets a reference to the passwo
 				}
 			}
 
-			password, err := askSecret(command.Context(), a, "Password")
+			password, err := a.AskSecret(command.Context(), "Password")
 			if err != nil {
 				return err
 			}
@@ -111,31 +109,4 @@ func registryName(name string) string {
 
 func isEntryOf(s statement, registry string) bool {
 	return len(s.words) == 2 && registryName(s.words[1]) == registry
-}
-
-// askSecret reads a secret from the terminal without an echo, or else from standard input. name is capitalized.
-func askSecret(ctx context.Context, a *client.App, name string) (string, error) {
-	var text []byte
-	var err error
-	if file, ok := a.Input.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-		if state, err := term.GetState(int(file.Fd())); err == nil { // Ctrl-C must not leave the echo off
-			defer context.AfterFunc(ctx, func() { _ = term.Restore(int(file.Fd()), state) })()
-		}
-		fmt.Fprint(a.Errors, name+": ")
-		text, err = term.ReadPassword(int(file.Fd()))
-		fmt.Fprintln(a.Errors)
-	} else {
-		text, err = a.ReadInput("-")
-	}
-
-	if err != nil {
-		return "", exit.Errorf(exit.Usage, "read the %s: %w", strings.ToLower(name), err)
-	}
-
-	secret := strings.TrimRight(string(text), "\r\n")
-	if secret == "" || !utf8.ValidString(secret) {
-		return "", exit.Errorf(exit.Usage, "the %s is empty or is not UTF-8 text", strings.ToLower(name))
-	}
-
-	return secret, nil
 }

@@ -98,7 +98,7 @@ func (f bucketFlags) statement(ctx context.Context, a *client.App, url string) (
 	if isBucket {
 		name, body = "Secret key", "s3_key "+syntax.Quote(f.accessKey)+" "
 	}
-	secret, err := askSecret(ctx, a, name)
+	secret, err := a.AskSecret(ctx, name)
 	if err != nil {
 		return nil, err
 	}

@@ -222,7 +222,7 @@ func (r *restoreRun) run() error {
 	}
 
 	if w.needsConfirmation && !r.yes {
-		if err := volumes.Confirm(r.app); err != nil {
+		if err := r.app.Confirm(); err != nil {
 			return err
 		}
 	}
@@ -518,12 +518,12 @@ func (r *restoreRun) readCluster() (cluster, error) {
 // confirmDefinitions has a second host look the backup up in its own destination, because the operator signs its definitions.
 // That host gives only their digest: to read them it would need a permission that also lets it overwrite volumes.
 func (r *restoreRun) confirmDefinitions(b api.Backup, text []byte) error {
-	if !r.isSigned || !r.session.HasWitness() {
+	if !r.isSigned || !r.session.HasPeer() {
 		return nil
 	}
 
 	var dissenters []string
-	for host := range r.session.Witnesses() {
+	for host := range r.session.Peers() {
 		status, err := host.Status(false)
 		if err != nil {
 			r.app.TalkOnce("warning: cannot ask %s to confirm the backup: %v", host.Path, err)

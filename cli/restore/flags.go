@@ -46,18 +46,17 @@ func planWithSecrets(s *client.Session, q Restoration, yes, dryRun bool) (*Resto
 		return r, nil
 	}
 
-	var answer string
+	answer := client.NoAnswer
 	if !yes {
 		s.App.Talk("warning: %s", problem)
-		s.App.Talk("A restored database expects its old password. Bring back the old values too? [y/n]")
-		_, _ = fmt.Fscanln(s.App.Input, &answer) // unbuffered, because another question follows; no input is no answer
+		answer = s.App.Ask("A restored database expects its old password. Bring back the old values too? [y/n]")
 	}
 
-	switch strings.ToLower(answer) {
-	case "y", "yes":
+	switch answer {
+	case client.Yes:
 		q.restoreSecrets = true
 		return PlanRestore(s, q)
-	case "n", "no":
+	case client.No:
 		return r, nil
 	}
 	return nil, exit.WithLine(exit.Errorf(exit.Failed, "nothing was changed, because %s", problem), remedy)

@@ -16,7 +16,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
-	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -171,7 +170,7 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 		return nil
 	}
 	if !r.Yes {
-		if err := volumes.Confirm(s.App); err != nil {
+		if err := s.App.Confirm(); err != nil {
 			return err
 		}
 	}

@@ -98,7 +98,7 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 	}
 
 	if !yes {
-		if err := volumes.Confirm(s.App); err != nil {
+		if err := s.App.Confirm(); err != nil {
 			return err
 		}
 	}

@@ -315,7 +315,7 @@ func (e *epochChange) disable([]string) error {
 
 // catchUpWithQuorum is like CatchUp, but does not take a remote cell's word that the members have a quorum.
 func (e *epochChange) catchUpWithQuorum() error {
-	if err := e.CatchUp(); err != nil || !e.Session.HasWitness() {
+	if err := e.CatchUp(); err != nil || !e.Session.HasPeer() {
 		return err
 	}
 

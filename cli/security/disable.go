@@ -45,7 +45,7 @@ func storeDisablings(s *client.Session, r roster) {
 	}
 
 	store(s)
-	for other := range s.Witnesses() {
+	for other := range s.Peers() {
 		store(other)
 	}
 }

@@ -11,12 +11,14 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/verify"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
-	"github.com/spf13/cobra"
 )
 
 // This file has the changes of trust that the commands for provisioned clusters make. Their root key is in the
@@ -55,7 +57,7 @@ func RootKey(a *client.App, root trust.Key, path string) (key ed25519.PrivateKey
 
 // BeginTrust publishes the first roster of a root key, and signs the statements of previous again. The roster takes effect
 // as each host pins the key.
-func BeginTrust(s *client.Session, root ed25519.PrivateKey, operators []trust.Operator, previous *client.Verified) error {
+func BeginTrust(s *client.Session, root ed25519.PrivateKey, operators []trust.Operator, previous *verify.Verified) error {
 	g, current, err := prepareFirstRoster(s, previous)
 	if err != nil {
 		return err
@@ -104,7 +106,7 @@ func (c FirstCell) accountsFor(s *trust.Statement) bool {
 }
 
 // DisableFormer disables the operators that a recovery drops, if this machine still has the root key that is being replaced.
-func DisableFormer(s *client.Session, previous *client.Verified, staying []trust.Operator) {
+func DisableFormer(s *client.Session, previous *verify.Verified, staying []trust.Operator) {
 	root, err := RootKey(s.App, previous.Root, "")
 	if err != nil {
 		return // it was lost

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/verify"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
@@ -43,7 +44,7 @@ func TestRecoveryListsTheChangesOfARemovedKey(t *testing.T) {
 	must(roster(trusttest.Roster("root", 1, 1, "ci")).addTo(&old.Store))
 	_, err := old.Add(trusttest.Sign(&old.Store, "admin", "spread.web", nil))
 	must(err)
-	previous := client.VerifyViews(old.Root, []*trust.View{old})
+	previous := verify.Views(old.Root, "", []*trust.View{old})
 
 	var messages strings.Builder
 	home := t.TempDir()

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/verify"
 	"colloid.net/ipc/api"
 )
 
@@ -155,7 +156,7 @@ func askAboutRevocation(s *client.Session, name, id string) (revocationFacts, er
 		facts.dependents = slices.Sorted(slices.Values(preview.Dependents))
 		return facts, err
 	})
-	if errors.Is(err, client.ErrDisagreement) {
+	if errors.Is(err, verify.ErrDisagreement) {
 		return facts, nil
 	}
 	return facts, err

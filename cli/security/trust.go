@@ -19,6 +19,7 @@ import (
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/verify"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/safepath"
@@ -84,7 +85,7 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 		return errOperatorName(name)
 	}
 
-	var previous *client.Verified
+	var previous *verify.Verified
 	if isSigned {
 		previous, err = s.VerifyAll()
 	}
@@ -133,7 +134,7 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 
 // prepareFirstRoster returns a signer for the first roster of a root key, and the state to sign: the statements of
 // previous or, if that is nil or has none, the cluster's unsigned state.
-func prepareFirstRoster(s *client.Session, previous *client.Verified) (g *client.Signer, current []*trust.Statement, err error) {
+func prepareFirstRoster(s *client.Session, previous *verify.Verified) (g *client.Signer, current []*trust.Statement, err error) {
 	if previous == nil {
 		previous, err = s.NoStatements()
 	}
@@ -141,7 +142,7 @@ func prepareFirstRoster(s *client.Session, previous *client.Verified) (g *client
 		return nil, nil, err
 	}
 
-	g, err = previous.Signer(s)
+	g, err = s.Signer(previous)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -461,7 +462,7 @@ func freezeAtIndex(g *client.Signer) error {
 		}
 		return survey.Index, nil
 	})
-	if errors.Is(err, client.ErrDisagreement) {
+	if errors.Is(err, verify.ErrDisagreement) {
 		index = 0 // one that is too high would void the freeze
 	} else if err != nil {
 		return err

@@ -10,11 +10,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/canonjson"
 	"colloid.net/internal/trust"
-	"github.com/spf13/cobra"
 )
 
 // roster is the document of "colloid trust export": the statements that root keys have signed.

@@ -17,7 +17,7 @@ import (
 const quietWait = 10 * time.Second
 
 // borrow waits until the volume is served, and makes its owner serve it until release even if no workload uses it.
-func (c *volumeClient) borrow() (release func(), err error) {
+func (c *Client) borrow() (release func(), err error) {
 	var loan *api.Stream
 	var lender, reported string
 	began := time.Now()
@@ -53,12 +53,12 @@ func (c *volumeClient) borrow() (release func(), err error) {
 }
 
 // isReady reports whether the owner can replace the volume's data.
-func (c *volumeClient) isReady() bool {
+func (c *Client) isReady() bool {
 	return c.Serving || c.State == api.VolumeDamaged || (c.joinsTransfer && c.isTransferring())
 }
 
 // whileMounted calls work. A synchronous volume is mounted for that time, even if its workloads are stopped.
-func (c *volumeClient) whileMounted(work func() error) error {
+func (c *Client) whileMounted(work func() error) error {
 	isIdle := c.State == api.VolumeStopped || c.State == api.VolumeUnused
 	if !c.isSynchronous() || !isIdle {
 		return work()
@@ -74,7 +74,7 @@ func (c *volumeClient) whileMounted(work func() error) error {
 }
 
 // refuseHeld keeps a command from changing a volume that the restore of its project has saved or filled.
-func (c *volumeClient) refuseHeld() error {
+func (c *Client) refuseHeld() error {
 	group, _ := workload.SplitVolumeGroup(c.Name)
 	for _, w := range c.status.Workloads {
 		if w.Restoring && w.VolumeGroup == group {

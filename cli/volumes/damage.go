@@ -19,14 +19,14 @@ const catalogMax = 512 << 20
 
 // damageSearch looks for an intact backup that precedes a damaged one.
 type damageSearch struct {
-	target  *volumeClient
+	target  *Client
 	from    Source
 	request *volumepb.Request // describes the restore
 	backups []api.Backup      // the source, and then the earlier ones of its cluster, newest first
 }
 
 // withDamage returns the error of a transfer. For a damaged backup, that wraps a *DamagedError.
-func (c *volumeClient) withDamage(request *volumepb.Request, from Source, reply *volumepb.Reply, err error) error {
+func (c *Client) withDamage(request *volumepb.Request, from Source, reply *volumepb.Reply, err error) error {
 	if !reply.GetDamaged() {
 		return err
 	}

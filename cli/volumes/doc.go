@@ -1,2 +1,3 @@
-// Package volumes implements the volume commands.
+// Package volumes operates on volumes through the volumed of their hosts, for the commands of package volumecmd and for
+// deployments and restores.
 package volumes

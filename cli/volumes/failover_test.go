@@ -9,7 +9,7 @@ import (
 )
 
 func TestARescueWarnsOfAMixtureAndNamesTheBackupFirst(t *testing.T) {
-	c := &volumeClient{VolumeStatus: api.VolumeStatus{Name: "db-0", LastBackup: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}}
+	c := &Client{VolumeStatus: api.VolumeStatus{Name: "db-0", LastBackup: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}}
 	for _, successor := range []api.VolumeReplica{{Damaged: true}, {Mixed: true}} {
 		text := c.describeLoss(successor)
 		first, _, _ := strings.Cut(text, "fsck")
@@ -20,7 +20,7 @@ func TestARescueWarnsOfAMixtureAndNamesTheBackupFirst(t *testing.T) {
 }
 
 func TestOnlyTheOperatorChoosesBetweenDivergedReplicas(t *testing.T) {
-	c := &volumeClient{status: &api.Status{}}
+	c := &Client{status: &api.Status{}}
 	for i, cell := range []string{"older", "newer"} {
 		head := api.VolumeSnapshot{Number: uint64(i + 1)}
 		c.Replicas = append(c.Replicas, api.VolumeReplica{Cell: cell, Head: head, Diverged: true, Reachable: true, HasData: true})

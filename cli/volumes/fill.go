@@ -121,7 +121,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 
 	var waiting []*Fill
 	for _, fill := range f.Pending {
-		c := &volumeClient{ctx: ctx, app: f.App, session: s, status: status, timeout: f.Timeout}
+		c := &Client{ctx: ctx, app: f.App, session: s, status: status, timeout: f.Timeout}
 		if fill.IsOnHost && !fill.IsNew && !fill.IsAwaited {
 			fill.compare(f.App, nil)
 			continue
@@ -164,7 +164,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 }
 
 // listVolumes selects a group, and returns the fingerprints of the volumes that exist in it.
-func (c *volumeClient) listVolumes(group string) (map[string][]byte, error) {
+func (c *Client) listVolumes(group string) (map[string][]byte, error) {
 	matches := slices.DeleteFunc(slices.Clone(c.status.Volumes), func(v api.VolumeStatus) bool { return v.Name != group })
 	switch {
 	case len(matches) == 0:
@@ -182,7 +182,7 @@ func (c *volumeClient) listVolumes(group string) (map[string][]byte, error) {
 
 // Members returns the names of the volumes that have data in a group, such as db-0.
 func Members(ctx context.Context, s *client.Session, status *api.Status, group string) ([]string, error) {
-	c := &volumeClient{ctx: ctx, app: s.App, session: s, status: status}
+	c := &Client{ctx: ctx, app: s.App, session: s, status: status}
 	existing, err := c.listVolumes(group)
 	return slices.Sorted(maps.Keys(existing)), err
 }
@@ -206,7 +206,7 @@ func (f *Fill) compare(a *client.App, fingerprint []byte) {
 }
 
 // fill creates a volume that does not exist.
-func (c *volumeClient) fill(f *Fill) error {
+func (c *Client) fill(f *Fill) error {
 	switch {
 	case f.IsOnHost:
 		return c.fillFromHost(f)
@@ -217,7 +217,7 @@ func (c *volumeClient) fill(f *Fill) error {
 }
 
 // copyTree copies the scanned files into a new volume, and waits until they are replicated.
-func (c *volumeClient) copyTree(f *Fill) error {
+func (c *Client) copyTree(f *Fill) error {
 	if f.err != nil {
 		return f.err
 	}

@@ -3,8 +3,6 @@ package volumes
 import (
 	"strings"
 
-	"github.com/spf13/cobra"
-
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
@@ -13,47 +11,36 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-func volumeCheckCommand(a *client.App) *cobra.Command {
-	var repair, noUndo bool
-	command := onVolume(a, waitsForCommit(&cobra.Command{
-		Use:   "fsck VOLUME",
-		Short: "Check or repair the file system of a synchronous volume",
-		Long: `Runs e2fsck on the volume as it is at one instant. That changes nothing, and the workload keeps running. The exit
-status is 1 if the file system needs a repair.
-
-With --repair, the command stops the workload, takes a snapshot, lets e2fsck repair the volume, and starts the workload
-again. A repair can remove damaged files or move them to lost+found. To undo the repair, or to return to a time before
-the damage, use "colloid volumes restore".`,
-		Example: "  colloid volumes fsck db\n  colloid volumes fsck db --repair",
-		Args:    cobra.ExactArgs(1),
-	}), func(c *volumeClient, _ []string) error {
-		if noUndo && !repair {
-			return exit.Errorf(exit.Usage, "--no-undo needs --repair")
-		}
-		if !c.isSynchronous() {
-			return exit.Errorf(exit.Failed, "volume %s has no file system of its own\n  To verify its data, use `colloid volumes scrub`.", c.Name)
-		}
-
-		if !c.Serving { // its workload may be stopped
-			release, err := c.borrow()
-			if err != nil {
-				return err
-			}
-			defer release()
-		}
-
-		if repair {
-			return c.repairFileSystem(noUndo)
-		}
-		return c.checkFileSystem()
-	})
-
-	command.Flags().BoolVar(&repair, "repair", false, "stop the workload and repair the file system")
-	command.Flags().BoolVar(&noUndo, "no-undo", false, "with --repair, take no snapshot first")
-	return command
+// CheckOptions holds the flags of "colloid volumes fsck".
+type CheckOptions struct {
+	Repair bool
+	NoUndo bool
 }
 
-func (c *volumeClient) runCheck(label string, request *volumepb.Request) (*volumepb.Reply, error) {
+// Check checks or repairs the file system of a synchronous volume.
+func (c *Client) Check(o CheckOptions) error {
+	if o.NoUndo && !o.Repair {
+		return exit.Errorf(exit.Usage, "--no-undo needs --repair")
+	}
+	if !c.isSynchronous() {
+		return exit.Errorf(exit.Failed, "volume %s has no file system of its own\n  To verify its data, use `colloid volumes scrub`.", c.Name)
+	}
+
+	if !c.Serving { // its workload may be stopped
+		release, err := c.borrow()
+		if err != nil {
+			return err
+		}
+		defer release()
+	}
+
+	if o.Repair {
+		return c.repairFileSystem(o.NoUndo)
+	}
+	return c.checkFileSystem()
+}
+
+func (c *Client) runCheck(label string, request *volumepb.Request) (*volumepb.Reply, error) {
 	reply, err := c.call(c.Owner, label, request)
 	for line := range strings.Lines(string(reply.GetData())) {
 		// e2fsck knows the device only by this path.
@@ -65,7 +52,7 @@ func (c *volumeClient) runCheck(label string, request *volumepb.Request) (*volum
 	return reply, err
 }
 
-func (c *volumeClient) checkFileSystem() error {
+func (c *Client) checkFileSystem() error {
 	reply, err := c.runCheck("checking", &volumepb.Request{Operation: volumepb.Operation_OPERATION_CHECK})
 	switch {
 	case err != nil:
@@ -82,7 +69,7 @@ func (c *volumeClient) checkFileSystem() error {
 	return nil
 }
 
-func (c *volumeClient) repairFileSystem(noUndo bool) error {
+func (c *Client) repairFileSystem(noUndo bool) error {
 	if err := c.authorize(c.Owner); err != nil {
 		return err
 	}

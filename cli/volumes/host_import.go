@@ -14,13 +14,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
-	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 )
@@ -104,7 +101,7 @@ func sessionOn(s *client.Session, name string) (*client.Session, error) {
 		return s, err
 	}
 
-	for host := range s.Witnesses() {
+	for host := range s.Peers() {
 		if host.Cell() == cell {
 			return host, nil
 		}
@@ -173,7 +170,7 @@ func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, 
 }
 
 // fillFromHost is like fill, for a path of a host.
-func (c *volumeClient) fillFromHost(f *Fill) error {
+func (c *Client) fillFromHost(f *Fill) error {
 	host, err := f.findSource(c.ctx, c.session)
 	if err != nil {
 		return err
@@ -197,7 +194,7 @@ func (c *volumeClient) fillFromHost(f *Fill) error {
 	return err
 }
 
-func (c *volumeClient) fillFromHere(f *Fill) error {
+func (c *Client) fillFromHere(f *Fill) error {
 	status, err := c.session.Status(false)
 	if err != nil {
 		return err
@@ -220,7 +217,7 @@ func (c *volumeClient) fillFromHere(f *Fill) error {
 }
 
 // fillEmpty creates a volume as an empty directory, or as an empty file to which every user of the container may write.
-func (c *volumeClient) fillEmpty(f *Fill) error {
+func (c *Client) fillEmpty(f *Fill) error {
 	headers := []*tar.Header{{Name: f.Volume, Typeflag: tar.TypeDir, Mode: 0o755, ModTime: time.Now()}}
 	if f.IsFile {
 		headers = append(headers, &tar.Header{Name: f.Volume + "/" + workload.SingleFile, Mode: 0o666, ModTime: time.Now()})
@@ -242,52 +239,39 @@ func (c *volumeClient) fillEmpty(f *Fill) error {
 	return err
 }
 
-// fillCommand returns the command that `colloid apply --import-from` runs on the host with the data.
-func fillCommand(a *client.App) *cobra.Command {
-	var f Fill
-	var onlyCheck bool
-	var timeout time.Duration
+// CheckHere tells the operator's CLI, which has started this one on a host, whether the path is missing.
+func (f *Fill) CheckHere(a *client.App) error {
+	exists, err := f.existsHere()
+	if err != nil {
+		return exit.Errorf(exit.Failed, "%w", err)
+	}
+	if !exists {
+		a.Data(lineMissing)
+	}
+	return nil
+}
 
-	command := &cobra.Command{
-		Use:         "fill GROUP VOLUME PATH",
-		Hidden:      true,
-		Args:        cobra.ExactArgs(3),
-		Annotations: client.Properties{Scope: client.ScopeHost, Streams: true}.Annotations(),
-		RunE: func(command *cobra.Command, arguments []string) error {
-			f.Group, f.Volume, f.Directory = arguments[0], arguments[1], arguments[2]
-			exists, err := f.existsHere()
-			switch {
-			case err != nil:
-				return exit.Errorf(exit.Failed, "%w", err)
-			case onlyCheck && !exists:
-				a.Data(lineMissing)
-				return nil
-			case onlyCheck:
-				return nil
-			}
-
-			// The input ends when the operator's CLI has gone.
-			ctx, cancel := context.WithCancel(command.Context())
-			defer cancel()
-			go func() {
-				_, _ = io.Copy(io.Discard, a.Input)
-				cancel()
-			}()
-
-			// The operator sees standard error only after a failure.
-			defer func(errors io.Writer) { a.Errors = errors }(a.Errors)
-			a.Errors = a.Output
-
-			return a.With(func(s *client.Session) error {
-				c := &volumeClient{ctx: ctx, app: a, session: s, timeout: timeout, isDelegate: true}
-				c.Name = f.Group
-				return c.fillFromHere(&f)
-			})
-		},
+// RunHere fills the volume from a path of this host, on behalf of the operator's CLI.
+func (f *Fill) RunHere(ctx context.Context, a *client.App, timeout time.Duration) error {
+	if _, err := f.existsHere(); err != nil {
+		return exit.Errorf(exit.Failed, "%w", err)
 	}
 
-	command.Flags().BoolVar(&onlyCheck, "check", false, "only look for the path")
-	command.Flags().StringArrayVar(&f.Import.Allowed, "allow-path", nil, "sensitive path that the operator has confirmed")
-	command.Flags().Var(timetext.Flag(&timeout, client.Patience), "timeout", client.TimeoutUsage)
-	return command
+	// The input ends when the operator's CLI has gone.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		_, _ = io.Copy(io.Discard, a.Input)
+		cancel()
+	}()
+
+	// The operator sees standard error only after a failure.
+	defer func(errors io.Writer) { a.Errors = errors }(a.Errors)
+	a.Errors = a.Output
+
+	return a.With(func(s *client.Session) error {
+		c := &Client{ctx: ctx, app: a, session: s, timeout: timeout, isDelegate: true}
+		c.Name = f.Group
+		return c.fillFromHere(f)
+	})
 }

@@ -20,7 +20,7 @@ import (
 const layoutPeekSize = 64 << 10
 
 // importAnyLayout imports an archive that has either a directory for each volume, or the content of the only volume.
-func (c *volumeClient) importAnyLayout(input io.Reader, size, needed uint64) error {
+func (c *Client) importAnyLayout(input io.Reader, size, needed uint64) error {
 	c.warnOfUnknownSize(size)
 
 	archive := bufio.NewReaderSize(input, layoutPeekSize)
@@ -64,7 +64,7 @@ func dataIn(archive io.Reader) (size uint64) {
 
 // warnOfUnknownSize tells the operator that a stream skips the check that precedes the stop of the workloads. Those of
 // a snapshot volume run until the whole archive has been unpacked.
-func (c *volumeClient) warnOfUnknownSize(size uint64) {
+func (c *Client) warnOfUnknownSize(size uint64) {
 	if size == 0 && c.isSynchronous() {
 		c.app.Talk("warning: the size of a stream is unknown\n"+
 			"  If it does not fit into volume %s, the workloads stay stopped until the old data is back; "+
@@ -89,7 +89,7 @@ func firstBelowDot(start []byte) (name string, isDot bool) {
 }
 
 // mountedVolumes returns the names of the replicated volumes that the group's workloads mount, and their project.
-func (c *volumeClient) mountedVolumes() (names []string, project string, err error) {
+func (c *Client) mountedVolumes() (names []string, project string, err error) {
 	for _, key := range c.Workloads {
 		entries, err := c.session.Get(key)
 		if err != nil {

@@ -46,7 +46,7 @@ func (m *Meter) Read(ctx context.Context, s *client.Session, status *api.Status,
 
 	for _, v := range volumes {
 		for _, r := range v.Replicas {
-			c := volumeClient{VolumeStatus: v, ctx: ctx, app: s.App, session: s, status: status, stream: api.VolumeStreamList + v.Name}
+			c := Client{VolumeStatus: v, ctx: ctx, app: s.App, session: s, status: status, stream: api.VolumeStreamList + v.Name}
 			m.readReplica(c, r)
 		}
 	}
@@ -55,7 +55,7 @@ func (m *Meter) Read(ctx context.Context, s *client.Session, status *api.Status,
 	return m.bytes
 }
 
-func (m *Meter) readReplica(c volumeClient, r api.VolumeReplica) {
+func (m *Meter) readReplica(c Client, r api.VolumeReplica) {
 	if c.isSynchronous() && !r.Current {
 		m.add(counter{c.Name, c.Replication, r.Cell, true}, r.AllocatedBytes)
 	}

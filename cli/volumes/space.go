@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/spf13/cobra"
-
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
@@ -15,8 +13,8 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-// replicaUsage is one entry in the output of "colloid volumes df -o json".
-type replicaUsage struct {
+// ReplicaUsage is one entry in the output of "colloid volumes df -o json".
+type ReplicaUsage struct {
 	Cell           string `json:"cell"`
 	Volume         string `json:"volume"`
 	UsedBytes      uint64 `json:"used_bytes"`
@@ -28,41 +26,16 @@ type replicaUsage struct {
 	DiskBytes      uint64 `json:"disk_bytes"`
 }
 
-func volumeUsageCommand(a *client.App) *cobra.Command {
-	var format client.OutputFormat
-	command := &cobra.Command{
-		Use:   "df",
-		Short: "Show the disk space that volumes take on each host",
-		Long: `Shows these columns for each volume and host:
-
-  USED       the size of the volume's files
-  ON DISK    the space that a synchronous volume's replica takes, including its log and snapshots
-  HISTORY    the space that the snapshots take; they share unchanged data
-  SET ASIDE  the space that retired replicas take until you delete them on the host
-  DISK FREE  the free space of the host's file system
-
-Images use the same disk; see "colloid images". The exit status is 1 if a running host does not answer.`,
-		Example: "  colloid volumes df",
-		Args:    cobra.NoArgs,
-		RunE: func(command *cobra.Command, _ []string) error {
-			return a.With(func(s *client.Session) error { return showUsage(command.Context(), s, format) })
-		},
-	}
-
-	format.Register(command, []replicaUsage{})
-	return command
-}
-
-func showUsage(ctx context.Context, s *client.Session, format client.OutputFormat) error {
+func ShowUsage(ctx context.Context, s *client.Session, format client.OutputFormat) error {
 	status, err := s.Status(false)
 	if err != nil {
 		return err
 	}
 
 	var result error
-	rows := []replicaUsage{}
+	rows := []ReplicaUsage{}
 	for _, v := range status.Volumes {
-		c := &volumeClient{VolumeStatus: v, ctx: ctx, app: s.App, session: s, status: status}
+		c := &Client{VolumeStatus: v, ctx: ctx, app: s.App, session: s, status: status}
 		for _, cell := range c.reachable() {
 			row, err := c.usageOn(cell)
 			if err != nil {
@@ -74,7 +47,7 @@ func showUsage(ctx context.Context, s *client.Session, format client.OutputForma
 		}
 	}
 
-	slices.SortStableFunc(rows, func(a, b replicaUsage) int {
+	slices.SortStableFunc(rows, func(a, b ReplicaUsage) int {
 		return cmp.Compare(client.CellName(status, a.Cell), client.CellName(status, b.Cell))
 	})
 	if format == client.FormatJSON {
@@ -96,20 +69,20 @@ func showUsage(ctx context.Context, s *client.Session, format client.OutputForma
 	return result
 }
 
-func (r replicaUsage) suggestDeletions(a *client.App, host string) {
+func (r ReplicaUsage) suggestDeletions(a *client.App, host string) {
 	const advice = "colloid: once you have checked the data of %s, free %s on %s by deleting /var/lib/colloid/%s"
 	if r.RetiredBytes > 0 {
 		a.Talk(advice, r.Volume, volumeSize(r.RetiredBytes), host, "blockd/groups/"+r.Volume+".retired-*")
 	}
 }
 
-func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
+func (c *Client) usageOn(cell string) (ReplicaUsage, error) {
 	reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY, Usage: true})
 	if err != nil {
-		return replicaUsage{}, err
+		return ReplicaUsage{}, err
 	}
 
-	row := replicaUsage{Cell: cell, Volume: c.Name, Snapshots: len(reply.Snapshots), SnapshotBytes: reply.Usage.GetSnapshots(),
+	row := ReplicaUsage{Cell: cell, Volume: c.Name, Snapshots: len(reply.Snapshots), SnapshotBytes: reply.Usage.GetSnapshots(),
 		DiskFreeBytes: reply.Usage.GetDiskFree(), DiskBytes: reply.Usage.GetDiskSize()}
 	if c.isSynchronous() {
 		row.SnapshotBytes = c.HistoryBytes
@@ -127,30 +100,20 @@ func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
 	return row, nil
 }
 
-func volumeRemoveSnapshotCommand(a *client.App) *cobra.Command {
-	var yes bool
-	command := onVolume(a, waitsForCommit(&cobra.Command{
-		Use:   "rm-snapshot VOLUME SNAPSHOT...",
-		Short: "Delete snapshots from all hosts",
-		Long: `Deletes snapshots, which frees the data that no other snapshot shares. This cannot be undone, and works on a full
-disk. A snapshot volume keeps the snapshot that a failover would need.
-
-A host that is down deletes its copy after it has returned. For a snapshot volume in a cluster that requires signatures,
-repeat the command once that host is back.`,
-		Example: "  colloid volumes rm-snapshot db 3f9a1c 77b0e2",
-		Args:    cobra.MinimumNArgs(2),
-	}), func(c *volumeClient, prefixes []string) error {
-		if err := c.confirmDeletion(yes, output.Counted(len(prefixes), "snapshot")); err != nil {
-			return err
-		}
-		return c.whileMounted(func() error { return c.deleteSnapshots(prefixes) })
-	})
-
-	command.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
-	return command
+// RemoveSnapshotsOptions holds the flags of "colloid volumes rm-snapshot".
+type RemoveSnapshotsOptions struct {
+	Yes bool
 }
 
-func (c *volumeClient) deleteSnapshots(prefixes []string) error {
+// RemoveSnapshots deletes the snapshots whose IDs have the given prefixes.
+func (c *Client) RemoveSnapshots(prefixes []string, o RemoveSnapshotsOptions) error {
+	if err := c.confirmDeletion(o.Yes, output.Counted(len(prefixes), "snapshot")); err != nil {
+		return err
+	}
+	return c.whileMounted(func() error { return c.deleteSnapshots(prefixes) })
+}
+
+func (c *Client) deleteSnapshots(prefixes []string) error {
 	var snapshots []*Snapshot
 	for _, prefix := range prefixes {
 		s, err := c.findSnapshot(prefix)
@@ -188,7 +151,7 @@ func (c *volumeClient) deleteSnapshots(prefixes []string) error {
 	return nil
 }
 
-func (c *volumeClient) deleteSnapshot(s *Snapshot, cells []string) (result error) {
+func (c *Client) deleteSnapshot(s *Snapshot, cells []string) (result error) {
 	for _, cell := range cells {
 		_, err := c.call(cell, "deleting "+s.ID, &volumepb.Request{Operation: volumepb.Operation_OPERATION_DELETE, Snapshot: s.summary.Id})
 		if err != nil && cell == c.Owner { // it comes first, and knows best whether the snapshot is needed

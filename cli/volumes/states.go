@@ -66,13 +66,13 @@ func (s *Snapshot) IsReplicated(v *api.VolumeStatus) bool {
 }
 
 // clientOf returns a client for a volume whose streams are confined by a prefix such as api.VolumeStreamOwn.
-func clientOf(ctx context.Context, s *client.Session, prefix, name string, timeout time.Duration) *volumeClient {
-	return &volumeClient{VolumeStatus: api.VolumeStatus{Name: name}, ctx: ctx, app: s.App, session: s, stream: prefix + name,
+func clientOf(ctx context.Context, s *client.Session, prefix, name string, timeout time.Duration) *Client {
+	return &Client{VolumeStatus: api.VolumeStatus{Name: name}, ctx: ctx, app: s.App, session: s, stream: prefix + name,
 		timeout: timeout}
 }
 
 // use selects the volume in a status, and reports whether it exists.
-func (c *volumeClient) use(status *api.Status) bool {
+func (c *Client) use(status *api.Status) bool {
 	i := slices.IndexFunc(status.Volumes, func(v api.VolumeStatus) bool { return v.Name == c.Name })
 	if i >= 0 {
 		c.status, c.VolumeStatus = status, status.Volumes[i]
@@ -81,14 +81,14 @@ func (c *volumeClient) use(status *api.Status) bool {
 }
 
 // hasData reports whether a workload may have written anything that a snapshot would hold.
-func (c *volumeClient) hasData() bool {
+func (c *Client) hasData() bool {
 	isNew := c.State == api.VolumeStarting && c.Bytes == 0 && !c.Serving
 	return len(c.Replicas) > 0 && !isNew
 }
 
 // CanSave reports whether a volume has data, and a cell that could take a snapshot of it.
 func CanSave(v api.VolumeStatus) bool {
-	c := volumeClient{VolumeStatus: v}
+	c := Client{VolumeStatus: v}
 	return c.hasData() && v.State != api.VolumeUnavailable && v.State != api.VolumeDamaged
 }
 
@@ -101,7 +101,7 @@ func Snapshots(ctx context.Context, s *client.Session, status *api.Status, volum
 	return c.snapshots()
 }
 
-func (c *volumeClient) snapshots() ([]*Snapshot, error) {
+func (c *Client) snapshots() ([]*Snapshot, error) {
 	h, err := c.history()
 	if err != nil {
 		return nil, err
@@ -120,7 +120,7 @@ func labelled(snapshots []*Snapshot, reason, id string) *Snapshot {
 	return nil
 }
 
-func (c *volumeClient) awaitReplicated(reason, id string) (found *Snapshot, err error) {
+func (c *Client) awaitReplicated(reason, id string) (found *Snapshot, err error) {
 	err = c.awaitCopying("a second host to copy its snapshot", func() (bool, error) {
 		snapshots, err := c.snapshots()
 		found = labelled(snapshots, reason, id)
@@ -158,7 +158,7 @@ func SnapshotForCopy(ctx context.Context, s *client.Session, status *api.Status,
 func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, prefix string, volumes []string,
 	request func() *volumepb.Request) ([]*Snapshot, []error) {
 	snapshots, errs := make([]*Snapshot, len(volumes)), make([]error, len(volumes))
-	served := map[int]*volumeClient{}
+	served := map[int]*Client{}
 	for i, name := range volumes {
 		c := clientOf(ctx, s, prefix, name, volumepb.FixTimeout)
 		switch {
@@ -198,7 +198,7 @@ func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, pre
 }
 
 // snapshotThrough may run beside other calls, because it does not use the session.
-func (c *volumeClient) snapshotThrough(streams *client.Multiplexer, request *volumepb.Request) (*Snapshot, error) {
+func (c *Client) snapshotThrough(streams *client.Multiplexer, request *volumepb.Request) (*Snapshot, error) {
 	request.Group, request.Synchronous = c.Name, c.isSynchronous()
 
 	var reply *volumepb.Reply

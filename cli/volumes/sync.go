@@ -16,7 +16,7 @@ import (
 // scrubGrace is how long a scrub waits for a replica that has not reported on it, once the others have finished.
 const scrubGrace = 10 * time.Second
 
-func (c *volumeClient) isSynchronous() bool { return c.Replication == api.ReplicationSync }
+func (c *Client) isSynchronous() bool { return c.Replication == api.ReplicationSync }
 
 // kindOf returns the name of a volume's kind.
 func kindOf(v *api.VolumeStatus) string {
@@ -27,7 +27,7 @@ func kindOf(v *api.VolumeStatus) string {
 }
 
 // awaitCopy waits until a second cell has a snapshot of a synchronous volume, if the volume has a second replica.
-func (c *volumeClient) awaitCopy(s *volumepb.Summary) error {
+func (c *Client) awaitCopy(s *volumepb.Summary) error {
 	origin := c.Owner
 	return c.awaitCopying("a second host to copy snapshot "+shortSnapshot(s), func() (bool, error) {
 		isAlone := c.Serving && c.Owner == origin
@@ -52,14 +52,14 @@ func (c *volumeClient) awaitCopy(s *volumepb.Summary) error {
 	})
 }
 
-func (c *volumeClient) hasScrubResult(results ...string) bool {
+func (c *Client) hasScrubResult(results ...string) bool {
 	return slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool {
 		return r.Member && r.Reachable && slices.Contains(results, r.Scrub)
 	})
 }
 
 // awaitScrub begins a scrub of a synchronous volume's device, and waits until the replicas have finished it.
-func (c *volumeClient) awaitScrub() error {
+func (c *Client) awaitScrub() error {
 	progress := c.app.NewProgress("comparing the replicas", 0)
 	defer progress.Clear()
 
@@ -94,7 +94,7 @@ func (c *volumeClient) awaitScrub() error {
 }
 
 // scrubDevice compares the replicas of a synchronous volume, and waits until a damaged one has been rebuilt.
-func (c *volumeClient) scrubDevice() error {
+func (c *Client) scrubDevice() error {
 	if err := c.awaitScrub(); err != nil {
 		return err
 	}

@@ -12,8 +12,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// takeOverHost promotes the sound replicas of all volumes that wait for a dead host.
-func takeOverHost(ctx context.Context, s *client.Session, name string, confirmed bool) error {
+// TakeOverHost promotes the sound replicas of all volumes that wait for a dead host.
+func TakeOverHost(ctx context.Context, s *client.Session, name string, confirmed bool) error {
 	waiting, err := volumesWaitingFor(ctx, s, name)
 	if err != nil {
 		return err
@@ -23,7 +23,7 @@ func takeOverHost(ctx context.Context, s *client.Session, name string, confirmed
 		return nil
 	}
 
-	var sound []*volumeClient
+	var sound []*Client
 	var problems []string
 	for _, c := range waiting {
 		if reason := c.whySkipped(); reason != "" {
@@ -39,7 +39,7 @@ func takeOverHost(ctx context.Context, s *client.Session, name string, confirmed
 		warnOfOldOwner(s.App, name)
 	}
 	if len(sound) > 0 && !confirmed {
-		if err := Confirm(s.App); err != nil {
+		if err := s.App.Confirm(); err != nil {
 			return err
 		}
 	}
@@ -52,8 +52,8 @@ func takeOverHost(ctx context.Context, s *client.Session, name string, confirmed
 }
 
 // promoteAll promotes the successors of some volumes at the same time. One volume's failure does not keep the others down.
-func promoteAll(volumes []*volumeClient) (problems []string) {
-	begun := map[*volumeClient]api.VolumeRequest{}
+func promoteAll(volumes []*Client) (problems []string) {
+	begun := map[*Client]api.VolumeRequest{}
 	for _, c := range volumes {
 		q := c.promotionOf(c.successor())
 		if err := c.beginPromotion(q); err != nil {
@@ -77,7 +77,7 @@ func promoteAll(volumes []*volumeClient) (problems []string) {
 }
 
 // volumesWaitingFor returns the volumes that have a replica on a dead host, and have not gone on without it.
-func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (waiting []*volumeClient, err error) {
+func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (waiting []*Client, err error) {
 	host, err := s.ResolveCell(name)
 	if err != nil {
 		return nil, err
@@ -89,7 +89,7 @@ func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (wai
 	}
 
 	for _, v := range status.Volumes {
-		c := &volumeClient{VolumeStatus: v, ctx: ctx, app: s.App, session: s, status: status}
+		c := &Client{VolumeStatus: v, ctx: ctx, app: s.App, session: s, status: status}
 		if c.isReachable(host) {
 			return nil, exit.Errorf(exit.Failed, "%s has not been declared dead\n"+
 				"  If the host has just failed, repeat the command in a few seconds. To move the projects of a working host, run `%s`.",
@@ -107,16 +107,16 @@ func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (wai
 }
 
 // isIdle reports whether no workload of the volume should run. Its state then does not show that it lacks an owner.
-func (c *volumeClient) isIdle() bool {
+func (c *Client) isIdle() bool {
 	return c.State == api.VolumeStopped || c.State == api.VolumeUnused
 }
 
-func (c *volumeClient) isReachable(cell string) bool {
+func (c *Client) isReachable(cell string) bool {
 	return slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == cell && r.Reachable })
 }
 
 // whySkipped returns the message for a volume whose promotion is a decision of its own, or "".
-func (c *volumeClient) whySkipped() string {
+func (c *Client) whySkipped() string {
 	if c.State != api.VolumeUnavailable && !c.isIdle() {
 		return fmt.Sprintf("volume %s is down, but was skipped, because its state is %q\n"+
 			"  The volume may not need a promotion. If it stays down, check `colloid status`.", c.Name, c.State)

@@ -95,7 +95,7 @@ func (e *DamagedError) Error() string {
 }
 
 // with calls work once the volume is served.
-func (t Target) with(ctx context.Context, s *client.Session, from Source, work func(*volumeClient) error) error {
+func (t Target) with(ctx context.Context, s *client.Session, from Source, work func(*Client) error) error {
 	c := clientOf(ctx, s, api.VolumeStreamOwn, t.Name, t.Timeout)
 	c.joinsTransfer = true
 	if from.Snapshot != "" && from.Volume != t.Name {
@@ -131,7 +131,7 @@ func (t Target) with(ctx context.Context, s *client.Session, from Source, work f
 // ErrIncomplete is the error of Save for a volume that has only the remains of a restore or an import that has failed.
 var ErrIncomplete = errors.New("an earlier restore or import has left its data incomplete")
 
-func (c *volumeClient) isIncomplete() bool {
+func (c *Client) isIncomplete() bool {
 	if c.State != api.VolumeDamaged {
 		return false
 	}
@@ -146,7 +146,7 @@ func (c *volumeClient) isIncomplete() bool {
 
 // Save stores the present data, unless a replica has a snapshot for the label's ID, and waits until that is replicated.
 func (t Target) Save(ctx context.Context, s *client.Session, l Label) (saved *Snapshot, err error) {
-	err = t.with(ctx, s, Source{}, func(c *volumeClient) error {
+	err = t.with(ctx, s, Source{}, func(c *Client) error {
 		// An earlier owner may have taken it, and the data may have been replaced since.
 		snapshots, err := c.snapshots()
 		if err == nil && labelled(snapshots, volumepb.ReasonBeforeRestore, l.ID) == nil {
@@ -168,7 +168,7 @@ func (t Target) Save(ctx context.Context, s *client.Session, l Label) (saved *Sn
 // Prepare brings a source to the volume's owner, verifies it, and checks for room. It changes no data. Its error
 // wraps a *DamagedError for a backup that does not verify.
 func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) error {
-	return t.with(ctx, s, from, func(c *volumeClient) error {
+	return t.with(ctx, s, from, func(c *Client) error {
 		// No hold permits deleting snapshots, and that must show before the project stops.
 		if t.NoUndo {
 			if err := c.permit(t.request()); err != nil {
@@ -191,7 +191,7 @@ func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) err
 }
 
 // reserve adds the space that a prepared restore needs to t.Reserved.
-func (t Target) reserve(c *volumeClient) {
+func (t Target) reserve(c *Client) {
 	if t.Reserved == nil || t.NoUndo {
 		return
 	}
@@ -203,7 +203,7 @@ func (t Target) reserve(c *volumeClient) {
 // Restore replaces the data with that of a source, and waits until that is replicated. Unless IsAlone or NoUndo is set,
 // the caller must have called Save. It prepares the source again, because the owner may have changed.
 func (t Target) Restore(ctx context.Context, s *client.Session, from Source) error {
-	return t.with(ctx, s, from, func(c *volumeClient) error {
+	return t.with(ctx, s, from, func(c *Client) error {
 		if t.takesBlocks(c, from) {
 			return t.restoreDisk(c, from)
 		}
@@ -250,7 +250,7 @@ func (t Target) check() error {
 }
 
 // conclude waits until the data is replicated that the owner has reported as restored.
-func (t Target) conclude(c *volumeClient, from Source, reply *volumepb.Reply) (err error) {
+func (t Target) conclude(c *Client, from Source, reply *volumepb.Reply) (err error) {
 	switch {
 	case t.IsAlone:
 		c.noUndo = t.NoUndo
@@ -268,7 +268,7 @@ func (t Target) request() *volumepb.Request {
 
 // permit waits until the owner would accept a request that overwrites the volume. A hold that names the request's snapshot
 // is enough for that, so an operator who may not sign a permission fails only if no such hold arrives.
-func (c *volumeClient) permit(request *volumepb.Request) error {
+func (c *Client) permit(request *volumepb.Request) error {
 	trial := proto.CloneOf(request)
 	trial.Operation = volumepb.Operation_OPERATION_HISTORY
 	trial.Source = ""
@@ -291,7 +291,7 @@ func (c *volumeClient) permit(request *volumepb.Request) error {
 }
 
 // prepare completes and sends a request of OPERATION_PREPARE, and returns the snapshot to restore.
-func (c *volumeClient) prepare(request *volumepb.Request, from Source) (*volumepb.Summary, error) {
+func (c *Client) prepare(request *volumepb.Request, from Source) (*volumepb.Summary, error) {
 	if from.Backup != "" {
 		return c.prepareBackup(request, from)
 	}

@@ -25,12 +25,12 @@ const (
 )
 
 // takesBlocks reports whether a source is a disk image that replaces the target's device. Any other backup arrives as files.
-func (t Target) takesBlocks(c *volumeClient, from Source) bool {
+func (t Target) takesBlocks(c *Client, from Source) bool {
 	return from.DiskSize != 0 && c.isSynchronous() && t.Project == ""
 }
 
 // prepareDisk is like Prepare for a target that takes blocks.
-func (c *volumeClient) prepareDisk(request *volumepb.Request, from Source) error {
+func (c *Client) prepareDisk(request *volumepb.Request, from Source) error {
 	reply, err := c.receive(request, from)
 	if err == nil && !reply.Found {
 		c.app.Talk("the backup of %s has been checked, and will be downloaded again while the workloads are stopped, "+
@@ -48,7 +48,7 @@ func (t Target) diskRequest() *volumepb.Request {
 }
 
 // restoreDisk is like Restore for a target that takes blocks.
-func (t Target) restoreDisk(c *volumeClient, from Source) error {
+func (t Target) restoreDisk(c *Client, from Source) error {
 	reply, err := c.transfer("restoring "+c.Name, t.diskRequest(), from, t.check)
 	if err != nil {
 		return c.withDamage(t.request(), from, reply, err)
@@ -57,7 +57,7 @@ func (t Target) restoreDisk(c *volumeClient, from Source) error {
 }
 
 // prepareBackup is like prepare for a backup that arrives as files.
-func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*volumepb.Summary, error) {
+func (c *Client) prepareBackup(request *volumepb.Request, from Source) (*volumepb.Summary, error) {
 	// The hosts may have the same files already.
 	request.Content, _ = hex.DecodeString(from.Content) // an invalid one matches nothing
 	reply, err := c.call(c.Owner, "preparing "+c.Name, proto.CloneOf(request))
@@ -82,7 +82,7 @@ func receiveRequest(prepare *volumepb.Request) *volumepb.Request {
 }
 
 // receive has the owner download and verify a backup for a request of OPERATION_PREPARE.
-func (c *volumeClient) receive(prepare *volumepb.Request, from Source) (*volumepb.Reply, error) {
+func (c *Client) receive(prepare *volumepb.Request, from Source) (*volumepb.Reply, error) {
 	return c.transfer("reading the backup of "+from.Volume, receiveRequest(prepare), from, func() error { return nil })
 }
 
@@ -133,13 +133,13 @@ func (t Target) Cancel(ctx context.Context, s *client.Session) error {
 }
 
 // isTransferring reports whether the owner answers, and is filling the volume from a backup.
-func (c *volumeClient) isTransferring() bool {
+func (c *Client) isTransferring() bool {
 	reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
 	return err == nil && reply.Transferring
 }
 
 // transfer has the owner execute a request with a backup, through any interruptions. It calls check before each attempt.
-func (c *volumeClient) transfer(label string, request *volumepb.Request, from Source, check func() error) (reply *volumepb.Reply, err error) {
+func (c *Client) transfer(label string, request *volumepb.Request, from Source, check func() error) (reply *volumepb.Reply, err error) {
 	confined := c.stream
 	c.stream = api.VolumeStreamAll + c.Name // only an admin reads backups
 	defer func() { c.stream = confined }()
@@ -174,7 +174,7 @@ func (c *volumeClient) transfer(label string, request *volumepb.Request, from So
 	return reply, err
 }
 
-func (c *volumeClient) tryTransfer(label string, request *volumepb.Request, from Source, check func() error) (*volumepb.Reply, error) {
+func (c *Client) tryTransfer(label string, request *volumepb.Request, from Source, check func() error) (*volumepb.Reply, error) {
 	release, err := c.borrow()
 	if err != nil {
 		return nil, err
@@ -191,7 +191,7 @@ func (c *volumeClient) tryTransfer(label string, request *volumepb.Request, from
 }
 
 // signTransfer makes a request name a backup, and lets the present owner read that backup until endTransfer.
-func (c *volumeClient) signTransfer(request *volumepb.Request, from Source) error {
+func (c *Client) signTransfer(request *volumepb.Request, from Source) error {
 	t := api.Transfer{Unit: VolumeCellID(from.Cell), Owner: VolumeCellID(c.Owner), Backup: from.Backup, Source: from.Volume,
 		Target: c.Name, Salvage: from.AcceptDamage}
 	request.Transfer = t.String()
@@ -210,7 +210,7 @@ func (c *volumeClient) signTransfer(request *volumepb.Request, from Source) erro
 	return c.authorize(c.Owner)
 }
 
-func (c *volumeClient) endTransfer() {
+func (c *Client) endTransfer() {
 	err := client.Declare(c.session, trust.PrefixTransfer+c.Name, "")
 	if err != nil && !errors.Is(err, client.ErrNoTrust) {
 		c.app.Talk("warning: the owner of volume %s may still read its backup, because the permission cannot be withdrawn: %v", c.Name, err)

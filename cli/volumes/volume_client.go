@@ -22,8 +22,8 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-// volumeClient operates on one volume group through the volumed of its replicas.
-type volumeClient struct {
+// Client operates on one volume group through the volumed of its replicas.
+type Client struct {
 	api.VolumeStatus
 	ctx     context.Context
 	app     *client.App
@@ -41,7 +41,7 @@ type volumeClient struct {
 	isDelegate    bool   // the operator's CLI has started this one, and signs for it
 }
 
-func (c *volumeClient) refresh() (err error) {
+func (c *Client) refresh() (err error) {
 	c.status, err = c.session.Status(false)
 	if err != nil {
 		return err
@@ -52,7 +52,7 @@ func (c *volumeClient) refresh() (err error) {
 }
 
 // find selects the volume that the operator's name for it means. The command may go on to delete or overwrite that one.
-func (c *volumeClient) find(name string) (err error) {
+func (c *Client) find(name string) (err error) {
 	agreed, err := client.AgreeOnStatus(c.session, "volume "+name, func(status client.Agreed) any {
 		found, _ := findVolume(status.Status(), name)
 		conclusions := []string{found.Name}
@@ -73,7 +73,7 @@ func (c *volumeClient) find(name string) (err error) {
 }
 
 // problems returns the volume's alarms and their remedies as the details of a message, or "".
-func (c *volumeClient) problems() string {
+func (c *Client) problems() string {
 	if c.status == nil {
 		return ""
 	}
@@ -99,7 +99,7 @@ func VolumeCellID(cell string) uint64 {
 }
 
 // withCell runs work with a stream to a cell's volumed.
-func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) error {
+func (c *Client) withCell(cell string, work func(*volumepb.Conn) error) error {
 	if !c.isReachable(cell) {
 		return exit.Errorf(exit.Failed, "volume %s has no reachable owner%s", c.Name, c.problems())
 	}
@@ -126,7 +126,7 @@ func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) er
 }
 
 // call sends one request and shows its progress under label.
-func (c *volumeClient) call(cell, label string, request *volumepb.Request) (reply *volumepb.Reply, err error) {
+func (c *Client) call(cell, label string, request *volumepb.Request) (reply *volumepb.Reply, err error) {
 	progress := c.app.NewProgress(label, 0)
 	defer progress.Clear()
 
@@ -156,11 +156,11 @@ type brokenStream struct{ error }
 func (e brokenStream) Unwrap() error { return e.error }
 
 // isStillOwner reports whether the cluster expects a cell to serve the volume, so that its volumed soon will.
-func (c *volumeClient) isStillOwner(cell string) bool {
+func (c *Client) isStillOwner(cell string) bool {
 	return c.ctx.Err() == nil && c.refresh() == nil && c.Owner == cell
 }
 
-func (c *volumeClient) request(q api.VolumeRequest) error {
+func (c *Client) request(q api.VolumeRequest) error {
 	q.Name = c.Name
 	q.Replication = kindOf(&c.VolumeStatus)
 	payload, _ := json.Marshal(q) // these types always marshal
@@ -171,7 +171,7 @@ func (c *volumeClient) request(q api.VolumeRequest) error {
 }
 
 // remove makes a request for removal, and signs the removal of each incarnation of the volume that the hosts name.
-func (c *volumeClient) remove(payload []byte) error {
+func (c *Client) remove(payload []byte) error {
 	for signed := ""; ; {
 		subject, err := c.session.SignatureWanted("volume "+c.Name, api.CodeVolume, payload)
 		refusal, isRefused := errors.AsType[*api.ReplyError](err)
@@ -211,7 +211,7 @@ func signRestoreFor(s *client.Session, cell string) (isSigned bool, err error) {
 
 // authorize signs a permission for the local cell to overwrite data, if the cluster requires one, and waits until
 // the target cell honors it.
-func (c *volumeClient) authorize(cell string) error {
+func (c *Client) authorize(cell string) error {
 	if c.isDelegate {
 		c.app.Data(lineSign)
 	} else if isSigned, err := SignRestore(c.session, c.status); !isSigned {
@@ -224,16 +224,16 @@ func (c *volumeClient) authorize(cell string) error {
 }
 
 // await refreshes the status until done reports true. It goes on for as long as a replica that lacks data is getting it.
-func (c *volumeClient) await(what string, done func() (bool, error)) error {
+func (c *Client) await(what string, done func() (bool, error)) error {
 	return c.awaitWith(new(Meter), what, done)
 }
 
 // awaitCopying is like await, for a snapshot that the other replicas have to copy.
-func (c *volumeClient) awaitCopying(what string, done func() (bool, error)) error {
+func (c *Client) awaitCopying(what string, done func() (bool, error)) error {
 	return c.awaitWith(&Meter{countsCopies: true}, what, done)
 }
 
-func (c *volumeClient) awaitWith(meter *Meter, what string, done func() (bool, error)) error {
+func (c *Client) awaitWith(meter *Meter, what string, done func() (bool, error)) error {
 	progress := c.app.NewProgress("waiting for "+what, c.timeout)
 	defer progress.Clear()
 
@@ -257,7 +257,7 @@ func (c *volumeClient) awaitWith(meter *Meter, what string, done func() (bool, e
 }
 
 // awaitCommit waits until the newest snapshot in the owner's reply is committed, and returns its short ID.
-func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
+func (c *Client) awaitCommit(reply *volumepb.Reply) (string, error) {
 	if len(reply.Snapshots) == 0 {
 		return "", exit.Errorf(exit.Failed, "volume %s: volumed reported no snapshot", c.Name)
 	}
@@ -279,8 +279,8 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 
 func shortSnapshot(s *volumepb.Summary) string { return hex.EncodeToString(s.Id[:min(6, len(s.Id))]) }
 
-// volumeHistory is the output of "colloid volumes history -o json".
-type volumeHistory struct {
+// VolumeHistory is the output of "colloid volumes history -o json".
+type VolumeHistory struct {
 	Snapshots []*Snapshot      `json:"snapshots"` // newest first
 	Events    []volumeEvent    `json:"events"`    // oldest first
 	Losses    []api.VolumeLoss `json:"losses,omitempty"`
@@ -322,7 +322,7 @@ type volumeEvent struct {
 }
 
 // reachable returns the cells that hold a copy, the owner first, and warns about those that are down.
-func (c *volumeClient) reachable() (cells []string) {
+func (c *Client) reachable() (cells []string) {
 	for _, r := range c.Replicas {
 		switch {
 		case !r.Reachable:
@@ -338,8 +338,8 @@ func (c *volumeClient) reachable() (cells []string) {
 }
 
 // history merges the histories of all reachable replicas.
-func (c *volumeClient) history() (*volumeHistory, error) {
-	h := &volumeHistory{Snapshots: []*Snapshot{}, Events: []volumeEvent{}, Losses: c.Losses}
+func (c *Client) history() (*VolumeHistory, error) {
+	h := &VolumeHistory{Snapshots: []*Snapshot{}, Events: []volumeEvent{}, Losses: c.Losses}
 	byID := map[string]*Snapshot{}
 	var listers, excuses []string
 	for _, cell := range c.reachable() {
@@ -400,7 +400,7 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 }
 
 // findSnapshot returns the snapshot with a unique ID prefix.
-func (c *volumeClient) findSnapshot(prefix string) (*Snapshot, error) {
+func (c *Client) findSnapshot(prefix string) (*Snapshot, error) {
 	h, err := c.history()
 	if err != nil {
 		return nil, err

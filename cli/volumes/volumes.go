@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
@@ -15,48 +13,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-func listCommand(a *client.App) *cobra.Command {
-	var format client.OutputFormat
-	command := &cobra.Command{
-		Use:   "ls",
-		Short: "List volumes and their replicas",
-		Long: `Each row covers the volumes of one replica of a workload, or of several workloads that share volumes.
-
-  OWNER     the host that mounts the volume
-  SIZE      the size of the volume's data
-  HISTORY   the space that a synchronous volume's snapshots take on each host
-  FREE      how much more data fits into a synchronous volume, given its size= and its hosts' disks
-  FAILOVER  none if no host would take over automatically, for example with fewer than three replicas
-  AT RISK   how many seconds of writes a failover would lose now
-  EVERY     the interval between automatic snapshots
-  BACKUP    the age of the newest backup, and the volume's own backup interval if that is longer than usual
-
-On a synchronous volume with three voting replicas, data saved with fsync survives a failover. Other writes from
-about the last 5 seconds can be lost, as in a power cut. With write_back=false, that period is 30 seconds.
-
-"colloid volumes history" shows how much space deleting a snapshot would free.`,
-		Example:     "  colloid volumes\n  colloid volumes ls -o json",
-		Args:        cobra.NoArgs,
-		Annotations: client.Properties{Immediate: true}.Annotations(),
-		RunE: func(*cobra.Command, []string) error {
-			return a.With(func(s *client.Session) error {
-				status, err := s.Status(false)
-				if err != nil {
-					return err
-				}
-				if format == client.FormatJSON {
-					return a.PrintJSON(append([]api.VolumeStatus{}, status.Volumes...))
-				}
-				return printVolumes(a, status)
-			})
-		},
-	}
-
-	format.Register(command, []api.VolumeStatus{})
-	return command
-}
-
-func printVolumes(a *client.App, status *api.Status) error {
+func PrintList(a *client.App, status *api.Status) error {
 	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "HISTORY", "FREE", "FAILOVER", "AT RISK", "EVERY",
 		"BACKUP", "REPLICAS")
 	for _, v := range status.Volumes {
@@ -131,13 +88,6 @@ func backupAge(status *api.Status, v *api.VolumeStatus) string {
 }
 
 func volumeSize(bytes uint64) string { return output.Size(bytes) }
-
-func volumeNames(status *api.Status) (names []string) {
-	for _, v := range status.Volumes {
-		names = append(names, v.Name)
-	}
-	return names
-}
 
 // findVolume accepts a name from "colloid volumes", or a group or workload that has only one.
 func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {

@@ -24,7 +24,7 @@ func TestRemovalIsSuggestedOnlyForAnUnusedVolume(t *testing.T) {
 func TestImportOfUnknownSizeWarns(t *testing.T) {
 	for size, warns := range map[uint64]bool{0: true, 1024: false} {
 		var messages strings.Builder
-		c := &volumeClient{app: &client.App{Environment: client.Environment{Errors: &messages}}}
+		c := &Client{app: &client.App{Environment: client.Environment{Errors: &messages}}}
 		c.Replication = api.ReplicationSync
 
 		c.warnOfUnknownSize(size)

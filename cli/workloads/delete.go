@@ -14,7 +14,6 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/instances"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/trust"
@@ -90,9 +89,9 @@ func deleteWithVolumes(ctx context.Context, a *client.App, project string, force
 		return err
 	}
 
-	if len(doomed.names) > 0 && !yes && instances.HasTerminalInput(a) {
+	if len(doomed.names) > 0 && !yes && a.IsInteractive() {
 		a.Talk("%s", doomed.warning(project))
-		if err := volumes.Confirm(a); err != nil {
+		if err := a.Confirm(); err != nil {
 			return err
 		}
 	}

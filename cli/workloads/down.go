@@ -10,10 +10,8 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/instances"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
-	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 )
 
@@ -74,9 +72,9 @@ func (f *downFlags) stop(ctx context.Context, s *client.Session, project client.
 	keys := members
 	if len(services) > 0 {
 		keys, err = s.Select(services)
-	} else if !f.yes && instances.HasTerminalInput(s.App) {
+	} else if !f.yes && s.App.IsInteractive() {
 		s.App.Talk("This stops %s.", output.Counted(len(keys), "service"))
-		err = volumes.Confirm(s.App)
+		err = s.App.Confirm()
 	}
 	if err != nil {
 		return err
@@ -119,10 +117,10 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 	a.Talk("%s", doomed.warning(project.Name))
 	switch {
 	case f.yes:
-	case !instances.HasTerminalInput(a):
+	case !a.IsInteractive():
 		return exit.Errorf(exit.Usage, "nothing was changed\n  To confirm without a terminal, use --yes.")
 	default:
-		if err := volumes.Confirm(a); err != nil {
+		if err := a.Confirm(); err != nil {
 			return err
 		}
 	}

@@ -48,13 +48,13 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored *client.Regis
 		if !isUnsigned && d.isUpToDate(ctx, a, previous, tags) {
 			d.nextImage(a).Forget()
 			d.pull = false
-			d.addNote("%s: %s is still %s", d.Name(), d.Spec.Image, images.Digest(previous))
+			d.addNote("%s: %s is still %s", d.Name(), d.Spec.Image, client.ImageDigest(previous))
 		}
 
 		err := d.chooseImage(ctx, a, previous, tags)
 		if err == nil && isUnsigned && !d.isPinnedAnew {
 			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s\n"+
-				"  Apply with --pull or --build, or write that digest in the file if you trust it.", images.Digest(d.Spec))
+				"  Apply with --pull or --build, or write that digest in the file if you trust it.", client.ImageDigest(d.Spec))
 		}
 		if err != nil {
 			var f *exit.Error
@@ -91,7 +91,7 @@ func (d *draft) isUpToDate(ctx context.Context, a *client.App, previous *workloa
 	}
 
 	current, err := tags.Current(ctx, d.Spec.Image) // chooseImage reports an error
-	return err == nil && !current.Loaded && current.Digest == images.Digest(previous)
+	return err == nil && !current.Loaded && current.Digest == client.ImageDigest(previous)
 }
 
 // chooseImage pins the workload. previous is its stored revision, or nil.
@@ -159,7 +159,7 @@ func digestOrNone(spec *workload.Spec) string {
 	if spec == nil {
 		return ""
 	}
-	return images.Digest(spec)
+	return client.ImageDigest(spec)
 }
 
 // choosePushed decides between the stored image and the one that this machine has pushed under the same name.
@@ -167,7 +167,7 @@ func (d *draft) choosePushed(record *client.PushedImage, previous *workload.Spec
 	name := d.Name()
 	isNewer := !slices.Contains(record.Applied, cmp.Or(d.basis, d.Key))
 	switch {
-	case record.Digest == images.Digest(previous):
+	case record.Digest == client.ImageDigest(previous):
 		d.isPinnedAnew = true
 	case isNewer && d.pull:
 		return d.pin(&record.Resolved)

@@ -58,7 +58,7 @@ func inspectPinnedImages(tags *images.TagResolver, stored *client.Registers, all
 			continue
 		}
 
-		resolved, err := tags.Inspect(ctx, d.Spec.Image+"@"+images.Digest(d.Spec))
+		resolved, err := tags.Inspect(ctx, d.Spec.Image+"@"+client.ImageDigest(d.Spec))
 		if err == nil {
 			d.setImageVolumes(resolved.Volumes)
 		} else {

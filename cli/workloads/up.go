@@ -11,7 +11,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/instances"
+	"colloid.net/cli/logs"
 	"colloid.net/internal/workload"
 )
 
@@ -20,7 +20,7 @@ type upFlags struct {
 	applyFlags
 	files fileFlags
 	build buildFlags
-	logs  instances.Follower
+	logs  logs.Follower
 
 	detach, noStart, recreate, recreateDependencies bool
 	waitSeconds                                     uint32

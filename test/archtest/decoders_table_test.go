@@ -96,7 +96,7 @@ var unfuzzed = map[string]string{
 	"cli/provision machine.statusAsRoot":       "passes its input to encoding/json",
 	"cli/provision parseFacts":                 "only splits lines at an equals sign",
 	"cli/instances parseSignal":                "passes an argument to strconv",
-	"cli/instances Follower.parse":             "passes an argument to strconv",
+	"cli/instances parseLogArguments":          "passes an argument to strconv",
 	"cli/instances parsePorts":                 "passes an argument to strconv",
 	"cli/client/ssh Login.Run":                 "returns bounded output unparsed",
 	"cli/client/ssh Destination.UnmarshalText": delegatesTo + "ParseDestination",

@@ -1,21 +1,19 @@
-package instances
+// Package logs reads the logs of instances from their hosts, and prints them in the order of time.
+package logs
 
 import (
 	"context"
 	"errors"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
-	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 )
@@ -35,71 +33,6 @@ const (
 	logsHeld = 64 << 10
 )
 
-// LogsCommand returns `colloid logs`.
-func LogsCommand(a *client.App) *cobra.Command {
-	var f Follower
-	var index indexFlag
-	var since, until, tail string
-	command := &cobra.Command{
-		Use:               "logs [SERVICE|PROJECT... | WORKLOAD/INDEX | WORKLOAD@CELL]",
-		ValidArgsFunction: a.CompleteFirst(client.WorkloadAndReplicaNames),
-		Short:             "Print the logs of services",
-		Long: `Prints the standard output and standard error of all replicas, prefixing each line with the replica's name.
-Without arguments, the command selects the Compose project in the working directory.
-WORKLOAD/INDEX selects one replica, as numbered by "colloid ps"; WORKLOAD@CELL selects those on one host.
-Each instance keeps up to 260 MiB of output. With --since or --until, and no INDEX, the output also includes the
-instances that were replaced or removed. Each host keeps logs for a week, unless it runs low on disk space.
-Logs are not replicated, so they are lost with their host.
-
---follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
-the log of any replica or host is unavailable, and names it.`,
-		Example:     "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
-		Args:        cobra.ArbitraryArgs,
-		Annotations: client.Properties{Streams: true}.Annotations(),
-		RunE: func(command *cobra.Command, arguments []string) error {
-			err := f.parse(arguments, index, tail)
-			if err != nil {
-				return err
-			}
-
-			if since != "" {
-				f.since, err = ParseSince(since, time.Now())
-				if err != nil {
-					return err
-				}
-			}
-
-			if until != "" {
-				f.until, err = parseTime("--until", until, time.Now())
-				if err != nil {
-					return err
-				}
-			}
-
-			hasRange := since != "" || until != ""
-			f.history = hasRange && !f.previous && f.Reference.Index < 0
-
-			if f.previous && (f.Follow || f.Reference.Index >= 0) {
-				return exit.Errorf(exit.Usage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")
-			}
-
-			return ShowLogs(command.Context(), a, &f)
-		},
-	}
-
-	flags := command.Flags()
-	flags.BoolVar(&f.previous, "previous", false, "show the last removed instance on each host, such as a failed update")
-	flags.BoolVarP(&f.Follow, "follow", "f", false, "stream new output")
-	flags.StringVar(&since, "since", "", "show lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
-	flags.StringVarP(&tail, "tail", "n", "all", "`NUMBER` of recent lines to show per replica")
-	f.RegisterStyle(flags, "t")
-	index.register(flags)
-	flags.StringVar(&until, "until", "", "show lines until a duration ago or a time")
-	command.MarkFlagsMutuallyExclusive("until", "follow")
-	command.MarkFlagsMutuallyExclusive("until", "tail")
-	return a.InProject(command)
-}
-
 // RegisterStyle adds the flags that say how lines are printed. shorthand is that of --timestamps, or "".
 func (f *Follower) RegisterStyle(flags *pflag.FlagSet, shorthand string) {
 	flags.BoolVarP(&f.timestamps, "timestamps", shorthand, false, "show timestamps (accurate to 0.1s)")
@@ -107,48 +40,15 @@ func (f *Follower) RegisterStyle(flags *pflag.FlagSet, shorthand string) {
 	flags.BoolVar(&f.noPrefix, "no-log-prefix", false, "do not print the names of the containers")
 }
 
-func (f *Follower) parse(names []string, index indexFlag, tail string) (err error) {
-	f.Tail = -1
-	if tail != "all" {
-		f.Tail, err = strconv.Atoi(tail)
-	}
-	if err != nil || f.Tail < -1 {
-		return exit.Errorf(exit.Usage, "--tail is %.40s, expected a number of lines or all", tail)
-	}
-
-	if len(names) == 1 {
-		f.Reference, err = client.ParseReference(index.of(names[0]))
-		return err
-	}
-	if index > 0 || strings.ContainsAny(strings.Join(names, ""), "/@") {
-		return exit.Errorf(exit.Usage, "name either one replica, or only services and projects")
-	}
-
-	f.Names = names
-	f.Reference.Index = -1
-	return nil
-}
-
 // Attach follows the logs of Names from a time on, until all their containers have exited for good.
 func (f *Follower) Attach(ctx context.Context, a *client.App, since time.Time) error {
 	const clockSkew = 2 * time.Second
-	f.since = since.Add(-clockSkew).UnixMilli()
+	f.Since = since.Add(-clockSkew).UnixMilli()
 	f.Reference.Index = -1
 	f.Tail = -1
 	f.Follow = true
 	f.untilExit = true
-	return ShowLogs(ctx, a, f)
-}
-
-// ParseSince converts a timestamp, or a duration before now, to Unix milliseconds.
-func ParseSince(text string, now time.Time) (int64, error) { return parseTime("--since", text, now) }
-
-func parseTime(flag, text string, now time.Time) (int64, error) {
-	at, err := timetext.ParseTime(text, now)
-	if err != nil {
-		return 0, exit.Errorf(exit.Usage, "%s is %.60q, %v", flag, text, err)
-	}
-	return max(1, at.UnixMilli()), nil // 0 would mean that the flag is not set
+	return Show(ctx, a, f)
 }
 
 // Follower holds the state of the logs command. Only the printing goroutine accesses its fields.
@@ -158,12 +58,12 @@ type Follower struct {
 	Follow             bool
 	untilExit          bool
 	noColour, noPrefix bool
-	since              int64 // Unix milliseconds
+	Since              int64 // Unix milliseconds
 	Tail               int
 	timestamps         bool
-	previous           bool
-	history            bool   // also read the logs of removed instances
-	until              int64  // Unix milliseconds, or 0
+	Previous           bool
+	History            bool   // also read the logs of removed instances
+	Until              int64  // Unix milliseconds, or 0
 	version            string // if set, only instances with this digest
 
 	app        *client.App
@@ -206,8 +106,8 @@ type logEvent struct {
 	err  error
 }
 
-// ShowLogs prints the logs of the referenced replicas.
-func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
+// Show prints the logs of the referenced replicas.
+func Show(ctx context.Context, a *client.App, f *Follower) (err error) {
 	ctx, stop := a.Out.While(ctx)
 	defer stop()
 
@@ -241,7 +141,7 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 		return exit.Errorf(exit.Failed, "%s has no instances yet\n  See `%s`.", f.name, cmdline.Format("colloid explain %s", client.NameOf(f.keys[0])))
 	}
 
-	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1 && !f.history
+	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1 && !f.History
 	f.printer.single = f.Reference.Index >= 0 || aloneOnCell
 	f.printer.gathering = !f.printer.single // a single log needs no sorting
 	if f.Reference.Index >= 0 {
@@ -262,7 +162,7 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	f.printer.started = f.printer.started || !f.printer.gathering
 	err = f.run(ctx)
 	f.printer.flush()
-	if err == nil && f.previous && len(f.sources) == 0 {
+	if err == nil && f.Previous && len(f.sources) == 0 {
 		return exit.Errorf(exit.Failed, "%s has no previous log; output from before a restart is in the current log",
 			f.name)
 	}
@@ -302,7 +202,7 @@ func (f *Follower) selectWorkloads(s *client.Session) (err error) {
 // find returns the replicas that the reference selects.
 func (f *Follower) find(status *api.Status) ([]client.Replica, error) {
 	find := f.Reference.Find
-	if f.previous {
+	if f.Previous {
 		find = f.Reference.FindPrevious
 	}
 
@@ -397,8 +297,8 @@ func (f *Follower) say(format string, arguments ...any) {
 
 func (f *Follower) open(s *source) {
 	request := s.replica.Request()
-	request.Previous = f.previous
-	request.Follow, request.SinceUnixMilliseconds = f.Follow && !s.retained, uint64(f.since)
+	request.Previous = f.Previous
+	request.Follow, request.SinceUnixMilliseconds = f.Follow && !s.retained, uint64(f.Since)
 	if s.retained {
 		request.History = true
 		request.Digest = f.version
@@ -474,7 +374,7 @@ func (f *Follower) handle(event logEvent) {
 }
 
 func (f *Follower) line(s *source, line attach.Line) {
-	if f.until != 0 && line.UnixMilliseconds > f.until {
+	if f.Until != 0 && line.UnixMilliseconds > f.Until {
 		return
 	}
 
@@ -505,12 +405,12 @@ func (f *Follower) line(s *source, line attach.Line) {
 
 // mayBeMissing reports whether the output is complete even if a cell does not have a source's log.
 func (f *Follower) mayBeMissing(s *source) bool {
-	if f.previous || s.retained {
+	if f.Previous || s.retained {
 		return true // every cell is asked
 	}
 
 	// The instance was removed after status had listed it, so its lines come with its cell's retained logs.
-	return f.history && !f.Follow
+	return f.History && !f.Follow
 }
 
 // ended handles a log stream that finished or failed.

@@ -11,17 +11,17 @@ import (
 )
 
 const (
-	// loginsMax is the number of witnesses that are logged in to at once, so that one dead host delays nothing.
+	// loginsMax is the number of peers that are logged in to at once, so that one dead host delays nothing.
 	loginsMax = 2
-	// loginTimeout is how long a command waits for a witness that it needs. It exceeds the timeout of ssh.
+	// loginTimeout is how long a command waits for a peer that it needs. It exceeds the timeout of ssh.
 	loginTimeout = 15 * time.Second
 	// spareLoginTimeout is how long it waits for one that it can do without.
 	spareLoginTimeout = 3 * time.Second
 )
 
-// witnesses are the other hosts of a context, against which a run checks the one that it uses. They are logged in to
+// peers are the other hosts of a context, against which a run checks the one that it uses. They are logged in to
 // when they are first needed, and stay connected until the run ends.
-type witnesses struct {
+type peers struct {
 	app    *App
 	target *Context
 	chosen *link
@@ -35,15 +35,15 @@ type witnesses struct {
 	hasWarned bool
 }
 
-func newWitnesses(a *App, target *Context, chosen *link, failed []ssh.Destination) *witnesses {
+func newPeers(a *App, target *Context, chosen *link, failed []ssh.Destination) *peers {
 	untried := slices.DeleteFunc(slices.Clone(target.Cells), func(d ssh.Destination) bool {
 		return d == chosen.destination || slices.Contains(failed, d)
 	})
-	return &witnesses{app: a, target: target, chosen: chosen, untried: untried, arrivals: make(chan *Session, len(untried))}
+	return &peers{app: a, target: target, chosen: chosen, untried: untried, arrivals: make(chan *Session, len(untried))}
 }
 
-// all yields the witnesses that answer, always in the same order. Once it has yielded enough, it waits only briefly for more.
-func (w *witnesses) all(enough int) iter.Seq[*Session] {
+// all yields the peers that answer, always in the same order. Once it has yielded enough, it waits only briefly for more.
+func (w *peers) all(enough int) iter.Seq[*Session] {
 	return func(yield func(*Session) bool) {
 		yielded := 0
 		for i := 0; w != nil; i++ {
@@ -70,16 +70,16 @@ func (w *witnesses) all(enough int) iter.Seq[*Session] {
 	}
 }
 
-// first returns the witness that is asked along with the chosen host, or nil.
-func (w *witnesses) first() *Session {
+// first returns the peer that is asked along with the chosen host, or nil.
+func (w *peers) first() *Session {
 	for s := range w.all(1) {
 		return s
 	}
 	return nil
 }
 
-// get returns the witness with an index, or nil if there are fewer.
-func (w *witnesses) get(index int, timeout time.Duration) *Session {
+// get returns the peer with an index, or nil if there are fewer.
+func (w *peers) get(index int, timeout time.Duration) *Session {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 
@@ -114,7 +114,7 @@ func (w *witnesses) get(index int, timeout time.Duration) *Session {
 }
 
 // logIn sends a session on a host, or nil.
-func (w *witnesses) logIn(destination ssh.Destination, arrivals chan<- *Session) {
+func (w *peers) logIn(destination ssh.Destination, arrivals chan<- *Session) {
 	var s *Session
 	l, err := w.app.connect(destination, destination.Start, w.target.Cluster)
 	if err == nil {
@@ -123,7 +123,7 @@ func (w *witnesses) logIn(destination ssh.Destination, arrivals chan<- *Session)
 	arrivals <- s
 }
 
-func (w *witnesses) admit(s *Session) {
+func (w *peers) admit(s *Session) {
 	if s == nil || w.app.noteID(w.target, s.link.destination, s.Cell()) != nil {
 		return
 	}
@@ -134,7 +134,7 @@ func (w *witnesses) admit(s *Session) {
 		return
 	}
 
-	s.isWitness = true
+	s.isPeer = true
 	s.isAlone = true
 	s.mode = w.chosen.mode
 	if isInTouch(&s.link.self) {
@@ -147,7 +147,7 @@ func (w *witnesses) admit(s *Session) {
 func isInTouch(self *api.CellSelf) bool { return self.State == api.PhaseActive && self.Isolated == "" }
 
 // warnAlone tells the operator, once in a run, that only the chosen host's word counts.
-func (w *witnesses) warnAlone() {
+func (w *peers) warnAlone() {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 
@@ -157,18 +157,18 @@ func (w *witnesses) warnAlone() {
 	}
 }
 
-// Witnesses yields sessions on the other hosts of the context that answer. The caller must not close them. Most callers
+// Peers yields sessions on the other hosts of the context that answer. The caller must not close them. Most callers
 // want [Agree].
-func (s *Session) Witnesses() iter.Seq[*Session] { return s.witnesses().all(2) }
+func (s *Session) Peers() iter.Seq[*Session] { return s.peers().all(2) }
 
-// HasWitness reports whether another host of the context answers.
-func (s *Session) HasWitness() bool { return s.witnesses().first() != nil }
+// HasPeer reports whether another host of the context answers.
+func (s *Session) HasPeer() bool { return s.peers().first() != nil }
 
-func (s *Session) witnesses() *witnesses {
+func (s *Session) peers() *peers {
 	if s.link == nil || s.isAlone {
 		return nil
 	}
-	return s.link.witnesses
+	return s.link.peers
 }
 
 // Cell returns the ID of a remote session's cell, or "". A context with a root key has checked it.

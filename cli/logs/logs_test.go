@@ -1,10 +1,9 @@
-package instances
+package logs
 
 import (
 	"bytes"
 	"strings"
 	"testing"
-	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/ipc/api"
@@ -38,19 +37,6 @@ func TestLogsCannotDriveTheTerminal(t *testing.T) {
 
 		if got != want {
 			t.Errorf("%q gave %q, expected %q", in, got, want)
-		}
-	}
-}
-
-func TestSinceIsADurationOrATime(t *testing.T) {
-	now := time.UnixMilli(1_800_000_000_000)
-	for text, want := range map[string]int64{
-		"10m": now.UnixMilli() - 600_000, "0s": now.UnixMilli(), "2027-01-15T08:00:00Z": now.UnixMilli(), "1000000h": 1,
-		"-1m": 0, "yesterday": 0, "1960-01-01T00:00:00Z": 1,
-		"1d": now.UnixMilli() - 86_400_000, "2027-01-01": time.Date(2027, 1, 1, 0, 0, 0, 0, time.Local).UnixMilli(),
-	} {
-		if got, err := ParseSince(text, now); got != want || (err != nil) != (want == 0) {
-			t.Errorf("%s: %d %v", text, got, err)
 		}
 	}
 }
@@ -89,8 +75,8 @@ func TestLinesOfReplicasAreMerged(t *testing.T) {
 // Just after an update, status can list an instance that its cell has already removed.
 func TestRemovedInstanceDoesNotFailTheHistory(t *testing.T) {
 	for _, c := range []struct{ history, notFound, wantFailure bool }{
-		{history: true, notFound: true},
-		{history: true, wantFailure: true},
+		{History: true, notFound: true},
+		{History: true, wantFailure: true},
 		{notFound: true, wantFailure: true},
 	} {
 		var output bytes.Buffer
@@ -148,20 +134,10 @@ func TestSingleReplicaLogIsVerbatim(t *testing.T) {
 	}
 }
 
-func TestPathsOfInstances(t *testing.T) {
-	for text, want := range map[string]bool{
-		"web/0:/etc": true, "web@host:x": true, "/a:b": false, "./a:b": false, "../a:b": false, "web/0": false, "web/0:": false, ":x": false,
-	} {
-		if _, _, ok := instancePath(text); ok != want {
-			t.Errorf("%s: %v", text, ok)
-		}
-	}
-}
-
 func TestGapsInTheLogs(t *testing.T) {
 	var output bytes.Buffer
 	a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
-	f := &Follower{app: a, printer: newLogPrinter(a, false), history: true}
+	f := &Follower{app: a, printer: newLogPrinter(a, false), History: true}
 
 	f.warnOfUnaskedCells(&api.Status{Cells: []api.CellInfo{{State: api.MemberGone}}})
 	f.line(new(source), attach.Line{Text: []byte("\x00\x00after the power cut")})

@@ -13,7 +13,7 @@ func (w *waiter) findDoubter() (doubter *client.Session, err error) {
 		return nil, err
 	}
 
-	for host := range w.session.Witnesses() {
+	for host := range w.session.Peers() {
 		serves, canTell := w.servesAccordingTo(host)
 		if serves {
 			return nil, nil

@@ -1,4 +1,4 @@
-package instances
+package logs
 
 import (
 	"bytes"
@@ -23,7 +23,7 @@ func ShowLastLines(ctx context.Context, a *client.App, key, version string, line
 	a.Output, a.Errors = io.MultiWriter(a.Errors, &shown), io.Discard
 	defer func() { a.Output, a.Errors = standardOutput, standardError }()
 
-	_ = ShowLogs(ctx, a, &Follower{Reference: client.Reference{Workload: key, Index: -1}, Tail: lines, history: true, version: version})
+	_ = Show(ctx, a, &Follower{Reference: client.Reference{Workload: key, Index: -1}, Tail: lines, History: true, version: version})
 
 	if refusedMknod.Match(shown.Bytes()) {
 		fmt.Fprintln(standardError, "Unlike under Docker, a container cannot create device nodes. List the device under `devices`.")
@@ -35,7 +35,7 @@ var refusedMknod = regexp.MustCompile(`(?i)mknod.*not permitted`)
 
 // warnOfUnaskedCells names the cells that are down or gone, since any of them may have the log of a removed instance.
 func (f *Follower) warnOfUnaskedCells(status *api.Status) {
-	asksAllCells := (f.history || f.previous) && f.Reference.Cell == ""
+	asksAllCells := (f.History || f.Previous) && f.Reference.Cell == ""
 	if !asksAllCells {
 		return
 	}
@@ -57,7 +57,7 @@ func (f *Follower) keysWithHistory(status *api.Status) []string {
 	return slices.DeleteFunc(slices.Clone(f.keys), func(key string) bool {
 		w := client.FindWorkload(status, key)
 		isStopped := w != nil && w.Stopped && len(w.Instances) == 0
-		return !f.history && (!isStopped || f.previous)
+		return !f.History && (!isStopped || f.Previous)
 	})
 }
 

@@ -1,4 +1,4 @@
-package volumes_test
+package volumecmd_test
 
 import (
 	"bytes"
