@@ -116,7 +116,7 @@ func (n *network) reconcile() {
 	}
 
 	partial := a
-	next := tunnel.Config{Network: a.admit(n.desired), Kind: p.Tunnel, Range: p.Range, IPv6: sysctl.HasIPv6()}
+	next := tunnel.Config{Network: a.admit(n.desired), Range: p.Range, IPv6: sysctl.HasIPv6()}
 
 	// New peers and addresses wait for their audit entries. The rest must not, or workloads would call instances that are gone.
 	partial.audited = n.audit(a.added)
@@ -208,7 +208,7 @@ func (n *network) apply() error {
 	}
 
 	// Rules come first, so that no packet passes the tunnel without them.
-	changed := c.Kind != old.Kind || c.Range != old.Range || !proto.Equal(c.Network, old.Network)
+	changed := c.Range != old.Range || !proto.Equal(c.Network, old.Network)
 	if n.rules == nil || changed {
 		var err error
 		n.rules, err = firewall.Apply(c, n.rules)
@@ -237,7 +237,7 @@ func (n *network) forgetInstances(gone dnat.Translations) error {
 // ensureHost maintains the host-wide settings. VIPs need forwarding, and so does relaying, which uses IPv6.
 func (n *network) ensureHost() error {
 	c := n.admitted
-	needed := hostnet.Forwarding{IPv6: c.Relay && c.IPv6 && c.Kind == clusternet.WireGuard}
+	needed := hostnet.Forwarding{IPv6: c.Relay && c.IPv6}
 	for _, v := range c.Vips {
 		if netip.MustParseAddr(v.Address).Is6() {
 			needed.IPv6 = true

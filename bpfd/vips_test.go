@@ -33,7 +33,7 @@ func TestHostileMeshdForwardsOnlyAdmittedVIPs(t *testing.T) {
 func TestVIPRepairEnablesForwardingAgain(t *testing.T) {
 	h := newHost(t, "10.64.1.0")
 	h.must(func() error {
-		return os.WriteFile(h.process.Policy.Path, []byte("tunnel vxlan; interface eth0; pool 192.0.2.0/28"), 0o644)
+		return os.WriteFile(h.process.Policy.Path, []byte("interface eth0; pool 192.0.2.0/28"), 0o644)
 	})
 	h.restart()
 	h.send(&bpfpb.Network{

@@ -129,7 +129,7 @@ func TestApplyErrorsIncludePosition(t *testing.T) {
 	}{
 		{"", "apply -f /etc", "colloid: /etc is a directory, expected a file\n"},
 		{file, "apply -f - --set A=1 --set B=2", "--set B: ${B} is not used in -"},
-		{file, "diff -f - --set A=1 --set B=2", "--set B: "},
+		{file, "apply --dry-run -f - --set A=1 --set B=2", "--set B: "},
 		{"spread web {\n  image NGINX::\n}\n", "apply -f -", `-:2:3: image: invalid image reference "NGINX::"`},
 		{"spread web {\n  image a/b\n  file /a from literal x\n  file /a/b from literal y\n}\n", "apply -f -", "-:1: web: "},
 	} {

@@ -34,7 +34,7 @@ func TestInterruptStopsBlockedCommand(t *testing.T) {
 	defer listener.Close()
 
 	for _, line := range []string{
-		"apply -f " + pipe, "apply -f -", "diff -f -", "delete -f " + pipe, "wasm invoke --stdin web", "status", "cluster export",
+		"apply -f " + pipe, "apply -f -", "apply --dry-run -f -", "delete -f " + pipe, "wasm invoke --stdin web", "status", "cluster export",
 		"connect 192.0.2.1", "cluster lock", "cells drain a1",
 	} {
 		typed, never := io.Pipe()

@@ -78,7 +78,7 @@ func TestJSONMatchesTheSchema(t *testing.T) {
 		"trust operator keygen", "trust operator show", "version", "contexts", "status", "status api", "ps", "events",
 		"explain spread.api", "get web", "releases status spread.api", "cell", "cells ls", "cells label " + clitest.LocalCell, "volume", "volumes list",
 		"volumes df", "images ls", "network check", "network ingress", "network vips", "cluster token", "cluster token --generate",
-		"cluster token create", "cluster token ls", "diff -f -", "apply -f - --dry-run", "delete missing",
+		"cluster token create", "cluster token ls", "apply -f - --dry-run", "delete missing",
 	} {
 		check(line, d.RunWith(clitest.Web2, variables, strings.Fields(line+" -o json")...))
 	}

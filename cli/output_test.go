@@ -27,7 +27,7 @@ func fullDevice(t *testing.T) *os.File {
 // Ignoring a write error would make `export >file` lose data silently.
 func TestOutputErrorFailsCommand(t *testing.T) {
 	full := fullDevice(t)
-	for _, arguments := range []string{"cluster export", "get spread.web", "version", "diff -f -", "apply -f -", "status", "status -o json",
+	for _, arguments := range []string{"cluster export", "get spread.web", "version", "apply --dry-run -f -", "apply -f -", "status", "status -o json",
 		"status --metrics", "status --watch", "cells", "cells -o json", "explain spread.web", "completion bash", "help",
 		"--help", "--version", "exit-codes", "cluster lock", "connect host", "get spread.web -o json", "top --help", "cells leave"} {
 		t.Run(arguments, func(t *testing.T) {
@@ -74,7 +74,7 @@ func TestEmptyArgumentsAreRefused(t *testing.T) {
 		{"top", ""}, {"cells", "drain", ""}, {"cells", "uncordon", ""}, {"cells", "forget", ""}, {"delete", ""}, {"cluster", "export", ""}, {"connect", ""},
 		{"rollback", ""}, {"releases", ""}, {"releases", "status", ""}, {"wasm", "invoke", ""}, {"image", "pull", ""}, {"image", "rm", ""},
 		{"resolve", "", "--take", "1"}, {"exec", "", "--", "sh"}, {"exec", "web/0", "--", ""}, {"apply", "-f", ""},
-		{"logs", "web", "--since", ""}, {"apply", "-f", "-", "--set", ""}, {"--socket", "", "status"}, {"diff", "-f", ""},
+		{"logs", "web", "--since", ""}, {"apply", "-f", "-", "--set", ""}, {"--socket", "", "status"}, {"apply", "--dry-run", "-f", ""},
 		{"delete", "spread.web", ""}} {
 		if _, errors, code := d.Words(arguments...); code != exit.Usage || errors == "" {
 			t.Errorf("%q: exit %d, %q", arguments, code, errors)

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"strings"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 )
 
 const (
@@ -130,7 +132,7 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 		command.outputMax = jobOutputMax
 		command.input, err = s.jobDefinition(r.Context(), a.Target)
 		if err != nil {
-			refuse(w, err)
+			http.Error(w, err.Error(), http.StatusUnprocessableEntity)
 			return
 		}
 	}
@@ -144,7 +146,7 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 		output = maskDefinition(output)
 	}
 	if err != nil {
-		refuse(w, withOutput(err, output))
+		http.Error(w, withOutput(err, output).Error(), http.StatusUnprocessableEntity)
 		return
 	}
 
@@ -170,4 +172,42 @@ func (s *server) jobDefinition(ctx context.Context, key string) (string, error) 
 
 	spec.EnvironmentDigest = [32]byte{} // it covers only settings that the text includes
 	return workload.Format(key, spec), nil
+}
+
+// signedEntries is like entries for values that an action signs again. The CLI verifies those of a remote cluster.
+func (s *server) signedEntries(ctx context.Context, key string) (*api.Entries, error) {
+	if s.ClusterFlag == "" {
+		return s.entries(ctx, key)
+	}
+
+	// A conflict makes the command fail after it has printed the values.
+	output, _, err := s.run(ctx, invocation{arguments: []string{"get", "--output=json", "--", key}})
+	var verified struct {
+		api.Entries
+		Unsigned bool `json:"unsigned"`
+	}
+	if decodeErr := json.Unmarshal([]byte(output), &verified); decodeErr != nil {
+		return nil, cmp.Or(err, decodeErr)
+	}
+	if verified.Unsigned {
+		return nil, fmt.Errorf("the hosts show no valid signature for %s: apply it from its file", key)
+	}
+	return &verified.Entries, nil
+}
+
+// soleSpec returns the definition of a workload that can be copied.
+func soleSpec(entries *api.Entries) (*workload.Spec, error) {
+	if len(entries.Entries) != 1 || entries.Entries[0].Deleted {
+		return nil, fmt.Errorf("%s is deleted or in conflict: see the Conflicts page", entries.Key)
+	}
+
+	spec, err := specOf(entries.Entries[0])
+	if err != nil {
+		return nil, fmt.Errorf("decode %s: %w", entries.Key, err)
+	}
+	if spec.Client != "" { // without its client, it would run a second time
+		return nil, fmt.Errorf("%s belongs to a `colloid run` command, and cannot be changed", entries.Key)
+	}
+
+	return spec, nil
 }

@@ -92,18 +92,6 @@ func TestSlowActionsDoNotBlockOthers(t *testing.T) {
 	}
 }
 
-func TestReadOnlySessionCannotDeploy(t *testing.T) {
-	for _, path := range []string{"plan", "apply"} {
-		request := httptest.NewRequest("POST", "http://localhost/api/"+path, strings.NewReader(`{"plan":"1"}`))
-		request.Header.Set("Authorization", "Bearer secret")
-		response := httptest.NewRecorder()
-		New(Options{Feed: feed.New(feed.Options{}), CLI: "echo", Token: "secret", ReadOnly: true}).ServeHTTP(response, request)
-		if response.Code != http.StatusForbidden {
-			t.Errorf("%s: got %d %s", path, response.Code, response.Body)
-		}
-	}
-}
-
 func TestRestoringAProjectPassesOnTheChoiceOfSecrets(t *testing.T) {
 	for _, name := range []string{"rollback-with-data", "restore-project"} {
 		for choice, want := range map[string]bool{"restore": true, "keep": true, "": false, "other": false} {

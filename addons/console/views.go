@@ -115,12 +115,7 @@ type workloadView struct {
 func (s *server) workload(w http.ResponseWriter, r *http.Request) {
 	key := r.PathValue("key")
 	var view workloadView
-	read := s.entries
-	if r.FormValue("edit") == "true" {
-		read = s.signedEntries
-	}
-
-	entries, err := read(r.Context(), key)
+	entries, err := s.entries(r.Context(), key)
 	if err == nil {
 		err = s.query(r.Context(), api.CodeExplain, key, &view.Explanation)
 	}

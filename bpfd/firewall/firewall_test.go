@@ -46,7 +46,7 @@ func newCell(t *testing.T) *testCell {
 	}
 
 	subnets := numbers("10.64.1.0", "10.64.2.0", "10.64.3.0")
-	c.config = tunnel.Config{Kind: clusternet.WireGuard, Range: clusternet.Default, Network: &bpfpb.Network{
+	c.config = tunnel.Config{Range: clusternet.Default, Network: &bpfpb.Network{
 		Subnet: subnets[0], Port: clusternet.MeshPort, Peers: []*bpfpb.Peer{{Subnet: subnets[1]}, {Subnet: subnets[2]}},
 		Services: []*bpfpb.Service{
 			{Networks: []string{"shop"}, Instances: numbers(localApp, remoteApp), Backends: numbers(remoteApp)},

@@ -17,7 +17,7 @@ func TestInvalidPolicies(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	f.Add("range 192.168.64.0/18 fd00::/48\ntunnel vxlan\nmtu 1400", uint64(1))
+	f.Add("range 192.168.64.0/18 fd00::/48\ntunnel none\nmtu 1400", uint64(1))
 	f.Add("range 10.0.0.0/8", uint64(1<<63))
 	f.Fuzz(func(t *testing.T, text string, cell uint64) {
 		p, err := Parse("p", []byte(text))

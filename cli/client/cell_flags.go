@@ -19,5 +19,4 @@ type CellFlags struct {
 	Policy     string
 	Accounts   string // registry credentials file
 	Driver     string
-	Mapping    string
 }

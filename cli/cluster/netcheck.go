@@ -132,10 +132,6 @@ func printNetcheck(w io.Writer, d NetcheckDocument) {
 		fmt.Fprintf(w, "seen as   %s\n", output.Printable(n.Observed))
 	}
 
-	for _, address := range n.Mapped {
-		fmt.Fprintf(w, "mapped    %s, by the NAT gateway\n", output.Printable(address))
-	}
-
 	for _, candidate := range n.Candidates {
 		if candidate.Address != n.Observed {
 			fmt.Fprintf(w, "address   %s\n", output.Printable(candidate.Address))

@@ -147,7 +147,7 @@ func (w *writer) lostRace(key string, change client.Change, now *client.Stored) 
 
 	remedy := "Review it with `colloid get`, and repeat the command."
 	if change.IsOriginal {
-		remedy = "Review it with `colloid diff` and apply again."
+		remedy = "To review the changes, repeat the command with --dry-run."
 	}
 
 	w.hasConflict = true

@@ -20,7 +20,6 @@ import (
 const (
 	apply    = "apply -f FILE"
 	dryRun   = "apply -f FILE --dry-run"
-	diff     = "diff -f FILE"
 	fromFile = "resolve shop-db --from-file FILE"
 	take     = "resolve shop-db --take 2"
 	rollback = "rollback shop 1"
@@ -45,9 +44,9 @@ type scenario struct {
 func db(settings string) string { return block("stateful shop-db", "volume data /data; "+settings) }
 
 func scenarios() []scenario {
-	updates := []string{apply, dryRun, diff, fromFile, take, rollback}
+	updates := []string{apply, dryRun, fromFile, take, rollback}
 	allUpdates := append(slices.Clone(updates), withData)
-	creations := []string{apply, dryRun, diff, rollback, restore, dataFrom}
+	creations := []string{apply, dryRun, rollback, restore, dataFrom}
 	forced := []string{apply + " --force", fromFile + " --force", take + " --force", rollback + " --force", withData}
 
 	const route, vip, port = "ingress a.example port=80", "vip 10.0.0.1:80", "port 8080:80 mode=host"
@@ -240,7 +239,6 @@ func (s scenario) check(l *laptop, command string) {
 		}
 	case !isNoticed:
 		l.t.Errorf("%s does not say %q: %+v", command, s.says, r)
-	case command == diff:
 	case goesOn == (s.level == plan.LevelRefuse):
 		l.t.Errorf("%s goes on: %t; %+v", command, goesOn, r)
 	case s.level == plan.LevelAsk && command != dryRun && (!asks || l.Writes > 0):

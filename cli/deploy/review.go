@@ -31,7 +31,7 @@ var exitStatuses = map[plan.Code]int{
 
 // Prepare returns the plan for a goal, unless the planner or the hosts refuse it. It writes nothing.
 func Prepare(s *client.Session, goal plan.Goal) (*Change, error) {
-	c, err := Compare(s, goal)
+	c, err := makePlan(s, goal)
 	if err != nil {
 		return nil, err
 	}
@@ -168,14 +168,14 @@ func (c *Change) Document() api.Plan {
 func (c *Change) PrintDryRun(format client.OutputFormat) error {
 	a := c.session.App
 	if format == client.FormatJSON {
-		return cmp.Or(a.PrintJSON(c.Document()), c.AdviseOnConflicts())
+		return cmp.Or(a.PrintJSON(c.Document()), c.adviseOnConflicts())
 	}
 
 	for _, st := range c.Document().Steps {
 		a.Data("%s %s (dry run)", client.NameOf(st.Key), st.Result)
 		PrintChanges(a, st.Changes)
 	}
-	return c.AdviseOnConflicts()
+	return c.adviseOnConflicts()
 }
 
 // PrintChanges prints the differences of one workload.
@@ -185,8 +185,8 @@ func PrintChanges(a *client.App, changes []string) {
 	}
 }
 
-// AdviseOnConflicts says how to resolve the conflicts that the plan leaves alone, and returns [ErrConflict] if there are any.
-func (c *Change) AdviseOnConflicts() (err error) {
+// adviseOnConflicts says how to resolve the conflicts that the plan leaves alone, and returns [ErrConflict] if there are any.
+func (c *Change) adviseOnConflicts() (err error) {
 	for _, st := range c.Document().Steps {
 		if st.Result == string(plan.Conflict) {
 			AdviseOnConflict(c.session.App, c.registers.Get(st.Key))

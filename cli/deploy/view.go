@@ -28,8 +28,8 @@ type Change struct {
 	registers *client.Registers
 }
 
-// Compare returns the plan for a goal, even if a finding refuses it. It sets the digests of the goal's environments.
-func Compare(s *client.Session, goal plan.Goal) (*Change, error) {
+// makePlan returns the plan for a goal, even if a finding refuses it. It sets the digests of the goal's environments.
+func makePlan(s *client.Session, goal plan.Goal) (*Change, error) {
 	for _, d := range goal.Workloads {
 		if err := digestEnvironment(s, d); err != nil {
 			return nil, err

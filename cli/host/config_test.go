@@ -9,8 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/cli/client"
 	"github.com/spf13/pflag"
+
+	"colloid.net/cli/client"
 )
 
 func configured(text string, arguments ...string) (*client.CellFlags, error) {
@@ -20,14 +21,14 @@ func configured(text string, arguments ...string) (*client.CellFlags, error) {
 }
 
 func TestCommandLineOverridesConfigFile(t *testing.T) {
-	f, err := configured("label a=1\nlabel b=2\njoin one\nport_mapping false", "--join", "two")
-	if got := fmt.Sprint(f.Labels, f.Joins, f.Mapping); err != nil || got != "[a=1 b=2] [two]false" {
+	f, err := configured("label a=1\nlabel b=2\njoin one\ndriver epoll", "--join", "two")
+	if got := fmt.Sprint(f.Labels, f.Joins, f.Driver); err != nil || got != "[a=1 b=2] [two]epoll" {
 		t.Errorf("%s, %v", got, err)
 	}
 }
 
 func TestConfigErrorsNameTheLine(t *testing.T) {
-	for _, line := range []string{"bnid x", "bind", "directory /x", "driver auto", `join "a#token"`, "keys_max many"} {
+	for _, line := range []string{"bnid x", "port_mapping false", "bind", "directory /x", "driver auto", `join "a#token"`, "keys_max many"} {
 		if _, err := configured("driver epoll\n" + line); err == nil || !strings.Contains(err.Error(), configName+":2:") {
 			t.Errorf("%s: %v", line, err)
 		}

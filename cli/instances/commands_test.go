@@ -40,7 +40,7 @@ func TestNamesAreSanitized(t *testing.T) {
 	d.Status = d.SampleStatus()
 	const evil = "no\nsuch\x1b[31m\x07\u202e"
 
-	for _, arguments := range [][]string{{"apply", "-f", evil}, {"diff", "-f", evil}, {"get", evil}, {"cp", "./" + evil, "web/0:x"},
+	for _, arguments := range [][]string{{"apply", "-f", evil}, {"apply", "--dry-run", "-f", evil}, {"get", evil}, {"cp", "./" + evil, "web/0:x"},
 		{"cp", "web/0:x", "/nowhere/" + evil + "/x"}, {"logs", evil}, {"logs", "web@" + evil}, {"cells", "drain", evil}, {"cells", "forget", evil}, {evil},
 		{"status", "--" + evil}, {"status", "-o", evil}, {"help", evil}, {"connect", evil}, {"--socket", "/" + evil, "status"},
 		{"apply", "-f", "-", "--set", evil}, {"apply", "-f", "-", "--set", evil + "=1"}, {"logs", "web", "--since", evil}, {"explain", evil},

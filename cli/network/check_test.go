@@ -18,7 +18,7 @@ func behindNAT() *api.Status {
 		Cell: api.CellSelf{ID: clitest.LocalCell, State: "active"},
 		Network: api.NetworkInfo{
 			Reach: "relayed", Scope: "global IPv4", Translated: true, Observed: "203.0.113.7:40001",
-			Mapping: "per-destination", Filter: "closed", Mapped: []string{"203.0.113.7:12421"},
+			Mapping: "per-destination", Filter: "closed",
 			HomeRelays: []api.HomeRelayInfo{{Cell: "00000000000000b2", Hostname: "two", HeardSeconds: 1.25},
 				{Cell: "00000000000000c3", HeardSeconds: -1}},
 			Candidates: []api.AddressInfo{{Address: "203.0.113.7:40001", Reach: "punched"}, {Address: "192.168.1.10:12421", Reach: "unknown"}},
@@ -47,7 +47,6 @@ func TestNetcheckOutput(t *testing.T) {
 	want := `reach     relayed (global IPv4): peers use a relay unless their own NAT has endpoint-independent mapping
 nat       NAT with endpoint-dependent mapping, blocks unsolicited traffic
 seen as   203.0.113.7:40001
-mapped    203.0.113.7:12421, by the NAT gateway
 address   192.168.1.10:12421
 relay     00000000000000b2 two, seen 1.2s ago
 relay     00000000000000c3 -, never seen
@@ -143,8 +142,8 @@ func TestCellsShowPaths(t *testing.T) {
 
 func TestNetcheckWrongFlags(t *testing.T) {
 	d := clitest.New(t)
-	for _, arguments := range [][]string{{"network", "check", "-o", "yaml"}, {"network", "check", "peer"}, {"network", "check", "--port-mapping", "maybe"},
-		{"cells", "-o", "xml"}, {"--port-mapping", "maybe"}} {
+	for _, arguments := range [][]string{{"network", "check", "-o", "yaml"}, {"network", "check", "peer"}, {"network", "check", "--driver", "maybe"},
+		{"cells", "-o", "xml"}, {"--driver", "maybe"}} {
 		if r := d.Run("", arguments...); r.Exit != exit.Usage || r.Errors == "" {
 			t.Errorf("%v: exit %d, %q", arguments, r.Exit, r.Errors)
 		}

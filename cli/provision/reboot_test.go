@@ -49,8 +49,8 @@ func TestAStoppedVolumeMustBeReplicatedToo(t *testing.T) {
 func TestARebootWaitsOnlyForOurOwnDNSRecords(t *testing.T) {
 	for policy, want := range map[string]time.Duration{
 		"dns_ttl 5m": 0,
-		"dns_provider route53 id secret; dns_zone a.test":                           90*time.Second + withdrawalTime,
-		"dns_provider route53 id secret; dns_zone a.test\ndns_ttl 5m\ndns_delay 1m": 6*time.Minute + withdrawalTime,
+		"dns_provider cloudflare dns_only secret; dns_zone a.test":                           90*time.Second + withdrawalTime,
+		"dns_provider cloudflare dns_only secret; dns_zone a.test\ndns_ttl 5m\ndns_delay 1m": 6*time.Minute + withdrawalTime,
 	} {
 		h := &rebootHost{cell: "a", plannedHost: &plannedHost{
 			contents: map[string]string{"/etc/colloid/edged.policy": "listen http :80\n" + policy},

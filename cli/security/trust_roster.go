@@ -140,7 +140,7 @@ func reviewList(before, after *trust.Store, carried []*trust.Statement) (lines [
 	}
 
 	if len(lines) > 0 {
-		lines = append(lines, "These changes stay in effect. If the key was stolen, check them with `colloid diff` and `colloid cells`.",
+		lines = append(lines, "These changes stay in effect. If the key was stolen, check them with `colloid up --dry-run` and `colloid cells`.",
 			"warning: `colloid rollback` may refuse the releases of a removed key, so keep their files")
 	}
 

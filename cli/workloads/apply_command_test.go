@@ -114,7 +114,7 @@ func TestApplyAfterDeleteCreates(t *testing.T) {
 }
 
 // Covers: F156.
-func TestDryRunAndDiffWriteNothing(t *testing.T) {
+func TestDryRunWritesNothing(t *testing.T) {
 	d := clitest.New(t)
 	d.Hold(clitest.Web2)
 	r := d.Run(clitest.Web5+clitest.API1, "apply", "-f", "-", "--dry-run")
@@ -124,10 +124,7 @@ func TestDryRunAndDiffWriteNothing(t *testing.T) {
 		}
 	}
 
-	d.Run(clitest.Web2, "diff", "-f", "-").Expect(t, 0, "")
-	d.Run(clitest.Web5, "diff", "-f", "-").Expect(t, 0, "web differs\n  replicas 2 -> 5\n")
 	d.Hold(clitest.Web5)
-	d.Run(clitest.Web5, "diff", "-f", "-").Expect(t, exit.Conflict, "web is in conflict\n")
 	d.Run(clitest.Web5, "apply", "-f", "-", "--dry-run").ExpectError(t, exit.Conflict, "resolve")
 	if d.Writes != 0 {
 		t.Fatalf("%d writes", d.Writes)

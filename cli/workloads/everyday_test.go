@@ -24,7 +24,7 @@ func TestComposeProjectLifecycle(t *testing.T) {
 	services(`db: {image: a}, web: {image: "b:${SHOP_TAG:-1}"}`)
 	d.Run("", "apply", "-f", file).Expect(t, 0, "shop-db created\nshop-web created\n")
 	d.Run("", "apply", "-f", file, "-p", "blog", "--set", "SHOP_TAG=2").Expect(t, 0, "blog-db created\nblog-web created\n")
-	d.Run("", "diff", "-f", file).Expect(t, 0, "")
+	d.Run("", "apply", "--dry-run", "-f", file).Expect(t, 0, "shop-db unchanged (dry run)\nshop-web unchanged (dry run)\n")
 	d.Run("", "apply", "-f", file, "--set", "SHOP_TGA=2").ExpectError(t, exit.Usage, "not used")
 	d.Run("", "logs", "db").ExpectError(t, exit.Failed, "did you mean blog-db or shop-db?")
 	native := clitest.Run("", nil, "convert", "-f", file).Output

@@ -168,6 +168,6 @@ func TestRawValuesAreSanitized(t *testing.T) {
 		t.Errorf("output %q", r.Output)
 	}
 
-	d.Run("spread bad {\n image a/b\n}\n", "diff", "-f", "-").
-		Expect(t, 0, "bad differs\n  replaces an invalid specification\n")
+	d.Run("spread bad {\n image a/b\n}\n", "apply", "--dry-run", "-f", "-").
+		Expect(t, 0, "bad updated (dry run)\n  replaces an invalid specification\n")
 }

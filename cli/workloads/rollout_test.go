@@ -61,14 +61,14 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 	}
 
 	run("apply", "-f", file).Expect(t, 0, "web unchanged\n")
-	run("diff", "-f", file).Expect(t, 0, "")
+	run("apply", "--dry-run", "-f", file).Expect(t, 0, "web unchanged (dry run)\n")
 	if len(d.Sealed) != 2 {
-		t.Error("apply must store an unchanged environment, to repair a lost body, and diff must not")
+		t.Error("apply must store an unchanged environment, to repair a lost body, and a dry run must not")
 	}
 
 	write("password", "geheim-4\n")
-	if r := run("diff", "-f", file); !strings.Contains(r.Output, "secrets, files or long settings changed") || strings.Contains(r.Output, "geheim") {
-		t.Errorf("diff reports %q", r.Output)
+	if r := run("apply", "--dry-run", "-f", file); !strings.Contains(r.Output, "secrets, files or long settings changed") || strings.Contains(r.Output, "geheim") {
+		t.Errorf("the dry run reports %q", r.Output)
 	}
 
 	run("apply", "-f", file).Expect(t, 0, "web updated\n")

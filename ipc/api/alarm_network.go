@@ -47,8 +47,8 @@ var (
 		"Run the firewall command that the alarm shows.")
 
 	AlarmNetworkMismatch = defineAlarm("network-mismatch",
-		"Hosts have different address ranges or tunnel settings, so their containers cannot reach each other.",
-		"Give all hosts the same `range` and `tunnel` with `colloid cluster policy add bpfd --replace`.")
+		"Hosts have different address ranges, so their containers cannot reach each other.",
+		"Give all hosts the same `range` with `colloid cluster policy add bpfd --replace`.")
 
 	AlarmNetworkMissing = defineAlarm("network-missing",
 		"A host is not part of the cluster network. Its instances cannot be reached by name, and their networks and aliases have no effect.",

@@ -2,7 +2,7 @@ package api
 
 // ClusterNetwork describes the container network as the answering cell sees it.
 type ClusterNetwork struct {
-	Tunnel   string        `json:"tunnel"` // wireguard, vxlan
+	Tunnel   string        `json:"tunnel"` // wireguard
 	Driver   string        `json:"driver"` // kernel, userspace
 	Subnets  []string      `json:"subnets"`
 	Peers    []TunnelInfo  `json:"peers"`

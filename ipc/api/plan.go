@@ -11,5 +11,5 @@ type PlanStep struct {
 	Key     string   `json:"key"`
 	Result  string   `json:"result"`            // created, updated, unchanged, retried, deleted or conflict
 	Current string   `json:"current,omitempty"` // Entries.Digest of the value that would be replaced
-	Changes []string `json:"changes,omitempty"` // as `colloid diff` prints them
+	Changes []string `json:"changes,omitempty"` // as a dry run prints them
 }

@@ -148,7 +148,6 @@ type NetworkInfo struct {
 	Observed   string          `json:"observed,omitempty"`
 	Mapping    string          `json:"mapping"` // none, one-port, per-destination, unknown
 	Filter     string          `json:"filter"`  // open, closed, unknown
-	Mapped     []string        `json:"mapped"`  // port mappings granted by the NAT gateway
 	HomeRelays []HomeRelayInfo `json:"home_relays"`
 	Candidates []AddressInfo   `json:"candidates"`
 }

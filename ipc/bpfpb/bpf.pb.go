@@ -819,7 +819,7 @@ func (*Event_Balancer) isEvent_Body() {}
 // Host is the first event of a connection and is repeated when it changes.
 type Host struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Tunnel        string                 `protobuf:"bytes,1,opt,name=tunnel,proto3" json:"tunnel,omitempty"` // "wireguard", "vxlan" or "none"
+	Tunnel        string                 `protobuf:"bytes,1,opt,name=tunnel,proto3" json:"tunnel,omitempty"` // "wireguard" or "none"
 	Driver        string                 `protobuf:"bytes,2,opt,name=driver,proto3" json:"driver,omitempty"` // "kernel" or "userspace"; empty while there is no tunnel device
 	PublicKey     []byte                 `protobuf:"bytes,3,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
 	RangeIpv4     string                 `protobuf:"bytes,4,opt,name=range_ipv4,json=rangeIpv4,proto3" json:"range_ipv4,omitempty"`

@@ -52,7 +52,6 @@ func TranslatedAt(bound netip.Addr) netip.Addr {
 // Kinds of tunnel.
 const (
 	WireGuard = "wireguard"
-	VXLAN     = "vxlan"
 	None      = "none"
 )
 
@@ -60,7 +59,6 @@ const (
 const (
 	MeshPort      = 12421 // meshd's default
 	WireGuardPort = 12422 // local only; packets are rewritten to and from meshd's port
-	VXLANPort     = 12423
 )
 
 // Bounds of the MTU inside the tunnel.

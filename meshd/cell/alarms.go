@@ -42,9 +42,6 @@ func (c *Cell) Hello() api.HelloReply {
 	}
 }
 
-// Joining returns the reason the cell has not joined yet, or "".
-func (c *Cell) Joining() string { return c.joiningText }
-
 // alarmBook holds the active alarms by code.
 type alarmBook struct{ raised map[api.AlarmCode]api.Alarm }
 

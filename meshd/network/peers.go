@@ -61,7 +61,7 @@ func (c *Controller) observe(id wire.CellID) observation {
 
 // compatible reports whether this cell can have a tunnel to the cell with this claim.
 func (c *Controller) compatible(claim schema.CellNetwork) bool {
-	return claim.Range == c.own.Range && claim.VXLAN == c.own.VXLAN && claim.PublicKey != c.own.PublicKey
+	return claim.Range == c.own.Range && claim.PublicKey != c.own.PublicKey
 }
 
 // updatePeers rebuilds the peers from the claims. A peer that keeps its subnet keeps the state of its tunnel.
@@ -142,7 +142,7 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 			ownHomes = m.Contact.HomeRelays
 		}
 		for _, home := range m.Contact.HomeRelays {
-			relays[home] = !c.own.VXLAN // only WireGuard can relay
+			relays[home] = true
 		}
 	}
 
@@ -156,7 +156,7 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 		}
 
 		for _, subnet := range slices.Concat(p.claim.Detours, c.own.Detours) {
-			detours[subnet] = !c.own.VXLAN
+			detours[subnet] = true
 		}
 	}
 
@@ -195,7 +195,7 @@ func innerMTU(outer int) int {
 // healthy ones, a home relay of both cells comes first, because it reaches both and both choose it; then one of the
 // peer's, then one of this cell's, and then the mesh's detour.
 func (c *Controller) chooseRelay(p *peer, ownHomes []wire.CellID) (best *peer) {
-	canRelay := !c.own.VXLAN && c.own.IPv6 && p.claim.IPv6 // relayed packets go to an IPv6 transit address
+	canRelay := c.own.IPv6 && p.claim.IPv6 // relayed packets go to an IPv6 transit address
 	if p.observed.Direct || !canRelay {
 		return nil
 	}

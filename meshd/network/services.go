@@ -172,8 +172,8 @@ func (c *Controller) reachable(self, cell wire.CellID) *peer {
 		return nil
 	}
 
-	// Connections to a dead cell are cut only once its tunnel is silent too. VXLAN has no counters to tell.
-	if p.observed.health == dead && (p.silent || c.own.VXLAN) {
+	// Connections to a dead cell are cut only once its tunnel is silent too.
+	if p.observed.health == dead && p.silent {
 		return nil
 	}
 

@@ -193,8 +193,8 @@ func (c *Controller) peerAlarms(self wire.CellID, raise func(api.Alarm)) {
 			clones = append(clones, name)
 		case !c.compatible(claim):
 			different = append(different, name)
-		case p == nil || c.own.VXLAN || !c.host.Helper("bpfd").Working():
-			// There is no handshake to judge: the cell is no peer, VXLAN has none, or bpfd's reports are stale.
+		case p == nil || !c.host.Helper("bpfd").Working():
+			// There is no handshake to judge: the cell is no peer, or bpfd's reports are stale.
 		case c.host.Self().Booting: // the peer is known only from the saved state, and may be off
 		case now.Sub(p.since) > handshakeGrace && (!p.hasHandshake || now.Sub(p.handshake) > handshakeMaxAge):
 			down = append(down, name)
@@ -208,8 +208,8 @@ func (c *Controller) peerAlarms(self wire.CellID, raise func(api.Alarm)) {
 	}
 	if different != nil {
 		raise(api.AlarmNetworkMismatch.Critical(
-			"containers cannot reach "+list(different)+", whose bpfd.policy has another range or tunnel",
-			"Give every host the same range and tunnel in bpfd.policy."))
+			"containers cannot reach "+list(different)+", whose bpfd.policy has another range",
+			"Give every host the same range in bpfd.policy."))
 	}
 	if down != nil {
 		raise(api.AlarmNetworkTunnelDown.Critical("containers cannot reach "+list(down)+", because the tunnel has had no recent "+

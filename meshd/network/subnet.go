@@ -97,7 +97,7 @@ func (c *Controller) claim(self wire.CellID) {
 	}
 
 	c.own = schema.CellNetwork{
-		Range: r, MTU: uint16(min(c.bpfd.Mtu, math.MaxUint16)), IPv6: c.bpfd.Ipv6, VXLAN: c.bpfd.Tunnel == clusternet.VXLAN,
+		Range: r, MTU: uint16(min(c.bpfd.Mtu, math.MaxUint16)), IPv6: c.bpfd.Ipv6,
 	}
 	copy(c.own.PublicKey[:], c.bpfd.PublicKey)
 	c.own.Addresses = c.ownAddresses()

@@ -1,6 +1,20 @@
 // Package workloads is the workload controller. It mirrors specs and instance records, asks package decide what to do
 // about each workload that has changed, tells runnerd what to start and stop, judges rollouts and reports status.
 //
+// Start with orchestrator.go, which holds the state, and reconcile.go, which takes one workload from its records to
+// runnerd's commands. The other files are, by subject:
+//
+//   - The mirror of the store: views, records, revisions, lineage, conflict, signatures, validate, projects and cells.
+//     Each change enters its workload in the queue.
+//   - This cell's instances: runner, local, supervision, environment, stops and denial.
+//   - Updates and their failures: rollout, failures, crashes and gaps.
+//   - Jobs and dependencies: jobs and schedule.
+//   - Moves between hosts: affinity, evacuation, handover, rebalance and rebalance_projects.
+//   - Replicas with volumes: volumes, ownership, tenancy, archive and restore.
+//   - Images: images, blobs, fetches and prefetch.
+//   - What other controllers read: endpoints, routes, dns and invocable.
+//   - What the operator reads: status, alarms, forecast and left_files.
+//
 // The Helper methods deliver runnerd's events and must be called inside cell.Do. All other methods must be called on
 // the cell's goroutine.
 package workloads

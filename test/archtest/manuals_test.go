@@ -354,7 +354,7 @@ func TestManualChecksRejectErrors(t *testing.T) {
 	}
 
 	for line, good := range map[string]bool{"get a -o json": true, "get": false, "get a -o xml": false, "fly a": false,
-		"get a --what": false, "diff a": false, "": true, "cluster lock": true, "cluster lock a": false, "connect a --merge": true,
+		"get a --what": false, "version a": false, "": true, "cluster lock": true, "cluster lock a": false, "connect a --merge": true,
 		"completion bash": true, "help exit-codes": true} {
 		if err := cli.CheckArguments(strings.Fields(line)); (err == nil) != good {
 			t.Errorf("colloid %s: %v, want good=%v", line, err, good)

@@ -119,13 +119,6 @@ func (b *browser) click(selector string) {
 	b.until(`$(%q).click(), true`, selector+":not(:disabled)")
 }
 
-// edit replaces the editor's content with a JavaScript expression, in which text is the current content.
-func (b *browser) edit(format string, arguments ...any) {
-	b.t.Helper()
-	b.until(`(e => (e.value = (text => %s)(e.value), e.dispatchEvent(new Event('input'))))($('.editor:not([readonly])'))`,
-		fmt.Sprintf(format, arguments...))
-}
-
 // typeLine types into the terminal, which must have the focus. KeyEvent would type each character twice there.
 func (b *browser) typeLine(text string) {
 	b.t.Helper()

@@ -285,17 +285,11 @@ func TestClusterNetworkPolicyChanges(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2, Version6: true}, nil)
-	client, service := n.pair(0, 1)
-	n.check(n.WriteHelperPolicy(0, "bpfd", "tunnel vxlan\n"))
+	n.pair(0, 1)
+	n.check(n.WriteHelperPolicy(0, "bpfd", "range 172.30.0.0/16 fd12:3456:789a::/48\n"))
 	n.await(n.Cells[1], "the mismatch alarm", func(s *api.Status) bool {
-		return alarmMentions(s, "another range or tunnel")
+		return alarmMentions(s, "another range")
 	})
-	n.check(n.WriteHelperPolicy(1, "bpfd", "tunnel vxlan\n"))
-
-	captured := n.capture(client.cell)
-	if n.reaches(client.do, service...); !bytes.Contains(captured(), []byte(echoPattern)) {
-		t.Error("the capture shows no VXLAN traffic")
-	}
 
 	for number, cell := range n.Cells {
 		n.check(n.WriteHelperPolicy(number, "bpfd", "range 172.30.0.0/16 fd12:3456:789a::/48\n"))
@@ -304,7 +298,7 @@ func TestClusterNetworkPolicyChanges(t *testing.T) {
 		})
 	}
 
-	client, service = n.pair(0, 1)
+	client, service := n.pair(0, 1)
 	if got := n.resolve(client, "server.colloid"); !slices.Equal(got, service) || !strings.HasPrefix(got[1], "fd12:") {
 		t.Errorf("server resolves to %v, want %v", got, service)
 	}

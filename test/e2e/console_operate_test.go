@@ -15,12 +15,11 @@ import (
 // shopPassword needs quotes and escapes in a definition.
 const shopPassword = `hunter2 "x" ${y}`
 
-// operate takes a project through its life with the browser alone. Each result is checked with the CLI.
+// operate takes a project through its life in the browser. The CLI deploys it, and checks each result.
 func (c consoleFixture) operate() {
 	c.deployProject()
 	c.maskValues()
-	c.editWorkload()
-	c.editConcurrently()
+	c.releaseShop("new")
 	c.useTerminal()
 	c.goBackOnTimeline()
 	c.restoreSnapshot()
@@ -56,15 +55,9 @@ func (c consoleFixture) checkDefinition(name string, texts ...string) string {
 	return definition
 }
 
-func (c consoleFixture) deployProject() {
-	private := filepath.Join(c.t.TempDir(), "private")
-	c.check(os.WriteFile(private, []byte("A=b"), 0o600))
-	c.tab.visit("deploy", "Paste")
-	c.tab.edit(`%q`, c.idle("spread thief", 0, "secret KEY from file "+private))
-	c.tab.click("[data-action=review]")
-	c.tab.shows("[role=alert]", "line 1", "not available")
-
-	c.tab.edit(`%q`, fmt.Sprintf(`name: shop
+// releaseShop deploys the project with a value for its variable MODE.
+func (c consoleFixture) releaseShop(mode string) {
+	text := fmt.Sprintf(`name: shop
 services:
   web:
     image: %[1]s
@@ -75,22 +68,24 @@ services:
   db:
     image: %[1]s
     stop_grace_period: 1s
-    environment: {PASSWORD: '%[2]s', MODE: old, db.password: hunter2}
+    environment: {PASSWORD: '%[2]s', MODE: %[3]s, db.password: hunter2}
     volumes: ["data:/data"]
     configs: [key]
 volumes: {data: }
 configs: {key: {content: sealed-key}}
-`, c.in("idle:1"), strings.ReplaceAll(shopPassword, "$", "$$")))
+`, c.in("idle:1"), strings.ReplaceAll(shopPassword, "$", "$$"), mode)
 
-	c.tab.capture("deploy-text")
-	c.tab.click("[data-action=review]")
-	c.tab.shows("main", "shop-db new", "shop-web new", "+ env PASSWORD ••••", "the new volume")
-	c.tab.capture("deploy-review")
-	c.run(c.local, 1, "get", "shop-db")
-	c.tab.click("[data-action=apply]")
+	file := filepath.Join(c.t.TempDir(), "compose.yaml")
+	c.check(os.WriteFile(file, []byte(text), 0o600))
+	c.run(c.local, 0, "apply", "-f", file)
+	c.inShop("test $MODE = " + mode)
+}
+
+func (c consoleFixture) deployProject() {
+	c.releaseShop("old")
+	c.tab.visit("workloads")
 	c.tab.shows("[data-project=shop]", "2 workloads", "shop-data-0", "http://store.test", ":18080")
 	c.tab.until(`$('[data-project=shop] a[href="http://store.test"]')`)
-	c.inShop("true")
 	c.tab.capture("workloads-by-project")
 	c.projectPages()
 }
@@ -124,64 +119,6 @@ func (c consoleFixture) maskValues() {
 	c.tab.click("[data-action=reveal]")
 	c.tab.shows("main", "env db.password hunter2")
 	c.tab.until(`replies.join().includes('hunter2')`)
-}
-
-func (c consoleFixture) editWorkload() {
-	c.tab.visit("workloads/shop-db/edit", "project shop")
-	c.tab.edit(`text.replace('env PASSWORD', 'env RENAMED')`)
-	c.tab.click("[data-action=review]")
-	c.tab.shows("[role=alert]", "masked value")
-	c.tab.edit(`text.replace('env RENAMED', 'env PASSWORD').replace('/data', '/typo')`)
-	c.tab.click("[data-action=review]")
-	c.tab.shows("[role=alert]", "would no longer be mounted at /data")
-	c.tab.capture("edit-refused")
-
-	c.tab.edit(`text.replace('/typo', '/data').replace('env_digest', '#env_digest')`)
-	c.tab.click("[data-action=review]")
-	c.tab.shows("main", "- file /key", "loses the secrets")
-	c.tab.capture("edit-drops-file")
-	c.tab.click("[data-action=back]")
-
-	c.tab.edit(`text.replace('#env_digest', 'env_digest').replace(/MODE •+/, 'MODE new')`)
-	c.tab.click("[data-action=review]")
-	c.tab.shows(".diff", "- env MODE ••••", "+ env MODE ••••")
-	c.tab.click("[data-action=reveal]")
-	c.tab.until(`$('.diff').innerText === '- env MODE old\n+ env MODE new'`)
-	c.tab.capture("edit-review")
-	c.tab.click("[data-action=apply]")
-	c.tab.shows("main", "Desired")
-	if got := c.inShop(`test $MODE = new && echo "$PASSWORD" && cat /key`); got != shopPassword+"\nsealed-key" {
-		c.t.Fatalf("after the edit, the password and the key are %q", got)
-	}
-
-	c.tab.visit("workloads/shop-db/edit")
-	c.tab.click("[data-action=reveal]")
-	c.tab.until(`$('.editor').value.includes('env db.password hunter2')`)
-}
-
-// editConcurrently changes a workload with the CLI, first during the review and then while the editor is open.
-func (c consoleFixture) editConcurrently() {
-	const addLimit = `text.replace('replicas', 'pids 77\nreplicas')`
-	c.tab.visit("workloads/shop-web/edit")
-	c.tab.edit(addLimit)
-	c.tab.click("[data-action=review]")
-	c.tab.shows(".diff", "+ pids 77")
-	c.run(c.local, 0, "scale", "shop-web=2")
-	c.tab.click("[data-action=apply]")
-	c.tab.shows("[role=alert]", "changed after you opened it")
-	c.tab.until(`$('.editor').value.includes('pids 77')`)
-	c.tab.capture("edit-conflict")
-
-	c.tab.click("[data-action=reload]")
-	c.tab.until(`$('.editor').value.includes('replicas 2')`)
-	c.run(c.local, 0, "scale", "shop-web=1")
-	c.tab.edit(addLimit)
-	c.tab.click("[data-action=review]")
-	c.tab.click("[data-action=reload]")
-	c.tab.until(`$('.editor').value.includes('replicas 1')`)
-	if strings.Contains(c.checkDefinition("shop-web", "replicas 1"), "pids") {
-		c.t.Fatal("an outdated edit was applied")
-	}
 }
 
 func (c consoleFixture) useTerminal() {
@@ -282,7 +219,6 @@ func (c consoleFixture) restoreBackup() {
 	c.tab.capture("backups")
 }
 
-// stopAndStart also edits a stopped workload, which must not make it forget its replicas.
 func (c consoleFixture) stopAndStart() {
 	c.tab.visit("workloads")
 	c.tab.click("[data-project=shop] [data-action=stop]")
@@ -296,14 +232,10 @@ func (c consoleFixture) stopAndStart() {
 
 	c.tab.shows("[data-project=shop]", "stopped 0/0 – shop-data-0")
 	c.tab.visit("volumes/shop-data-0", "Used by shop-db")
-	c.tab.visit("workloads/shop-web/edit")
-	c.tab.edit(`text.replace('replicas', 'pids 88\nreplicas')`)
-	c.tab.click("[data-action=review]")
-	c.tab.click("[data-action=apply]")
-	c.tab.shows("main", "Desired")
+	c.tab.visit("workloads/shop-web", "Desired")
 	c.tab.click("[data-action=start]")
 	c.tab.confirm("")
-	c.checkDefinition("shop-web", "replicas 1", "pids 88")
+	c.checkDefinition("shop-web", "replicas 1")
 	c.checkDefinition("shop-db", "replicas 0")
 	c.tab.visit("workloads")
 	c.tab.click("[data-project=shop] [data-action=start]")

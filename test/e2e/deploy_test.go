@@ -8,8 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/internal/testenv"
 	"golang.org/x/crypto/bcrypt"
+
+	"colloid.net/internal/testenv"
 )
 
 // pipeline is a repository that colloid-deploy deploys. Anna's home directory has the keys, as a CI system's secrets.
@@ -149,7 +150,7 @@ func (p pipeline) misusePreviewKey() {
 func (p pipeline) spyWithPreviewKey() {
 	p.write("repository/spy.colloid", "spread preview-spy { image localhost/staging-web }")
 	p.shell(`sed '/^case ${1:-} in/,$d' colloid-deploy >colloid-deploy-spy; chmod +x colloid-deploy-spy
-		echo 'connect; for command in status ps events volumes "images ls" "network ingress" "trust show" "diff -f spy.colloid"; do
+		echo 'connect; for command in status ps events volumes "images ls" "network ingress" "trust show" "apply --dry-run -f spy.colloid"; do
 			colloid $command -o json || true
 		done' >>colloid-deploy-spy`)
 	seen := p.shell(strings.TrimSpace(p.job("previews", ""))+"-spy", "preview-12-web", "can look up only")

@@ -348,7 +348,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	}
 
 	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "50s")
-	f.run(f.Cells[2], 0, "diff", allowTemporary, "-f", secret(one, content))
+	f.run(f.Cells[2], 0, "apply", "--dry-run", allowTemporary, "-f", secret(one, content))
 	text += f.run(f.Cells[1], 0, "apply", allowTemporary, "-f", secret(one, content))
 	if !strings.Contains(text, "hello unchanged") {
 		t.Errorf("equal values: %s", text)

@@ -4,15 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"strings"
 	"testing"
-	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
@@ -133,30 +130,5 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 
 	for n, w := range cases {
 		c.prints(w.want, w.command, fmt.Sprint("w", n))
-	}
-}
-
-func TestPortMappingFlagTakesEffect(t *testing.T) {
-	t.Parallel()
-	testenv.Needs(t, testenv.Containers)
-	for value, wait := range map[string]time.Duration{"true": time.Minute, "false": 8 * time.Second} {
-		t.Run(value, func(t *testing.T) {
-			t.Parallel()
-			cell := startWith(t, cluster.Options{Cells: 1, CellArguments: []string{"--port-mapping", value}}).Cells[0]
-			var gateway net.PacketConn // the host stands in for its own NAT gateway
-			err := errors.Join(cell.Kill(), cell.Do(func() (err error) {
-				gateway, err = net.ListenPacket("udp4", ":5351")
-				return errors.Join(err, exec.Command("ip", "route", "replace", "default", "via", cell.Address.String()).Run())
-			}), cell.Start(t.Context()))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer gateway.Close()
-
-			_ = gateway.SetDeadline(time.Now().Add(wait))
-			if _, _, err := gateway.ReadFrom(make([]byte, 100)); (err == nil) != (value == "true") {
-				t.Errorf("waiting for a PCP request: %v", err)
-			}
-		})
 	}
 }

@@ -70,7 +70,7 @@ func TestVIPHelpersConfineAHostileMeshd(t *testing.T) {
 	t.Parallel()
 	g := gateways{networked: networked{&containers{fixture: startWith(t, cluster.Options{Cells: 1})}}}
 	cell, allowed, stolen := g.Cells[0], g.VIP(0).String(), g.VIP(0).Prev().String()
-	g.check(errors.Join(cell.Kill(), g.MakeGateway(0, "", ""), g.ForwardVIPs(0, "tunnel vxlan")))
+	g.check(errors.Join(cell.Kill(), g.MakeGateway(0, "", ""), g.ForwardVIPs(0, "")))
 	g.check(cell.Do(func() error { return serveEchoAt(t, cell.Address.String()+":7007") }))
 
 	const subnet, service = 10<<24 | 64<<16 | 1<<8, 10<<24 | 127<<16 | 9

@@ -5,7 +5,6 @@ import {audit} from './pages/audit.js';
 import {backups} from './pages/backups.js';
 import {cell, cells} from './pages/cells.js';
 import {conflicts} from './pages/conflicts.js';
-import {deploy} from './pages/editor.js';
 import {events} from './pages/events.js';
 import {ingress} from './pages/ingress.js';
 import {network} from './pages/network.js';
@@ -26,7 +25,6 @@ export const pages = [
   {name: 'events', title: 'Events', key: 'e', list: events},
   {name: 'overview', title: 'Overview', key: 'o', list: overview},
   {name: 'workloads', title: 'Workloads', key: 'w', list: workloads, detail: workload, count: s => s.workloads.length},
-  {name: 'deploy', title: 'Deploy', key: 'd', list: deploy},
   {name: 'network', title: 'Network', key: 'n', list: network},
   {name: 'ingress', title: 'Ingress', key: 'i', list: ingress},
   {name: 'audit', title: 'Audit', key: 'a', list: audit, detail: audit},

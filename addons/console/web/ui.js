@@ -23,7 +23,6 @@ const icons = {
   alert: 'M12 4l9 16H3zM12 10v4M12 17v.1',
   info: 'M12 3a9 9 0 100 18 9 9 0 000-18M12 11v5M12 8v.1',
   terminal: 'M3 5h18v14H3zM7 10l3 2-3 2M12 15h5',
-  deploy: 'M12 16V4M7 9l5-5 5 5M4 16v4h16v-4',
   keys: 'M3 6h18v12H3zM7 10h.1M12 10h.1M17 10h.1M8 14h8',
 };
 

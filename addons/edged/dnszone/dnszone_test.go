@@ -2,9 +2,7 @@ package dnszone
 
 import (
 	"encoding/json"
-	"encoding/xml"
 	"errors"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -160,52 +158,6 @@ func TestCloudflareRecordsFollowTheProxySetting(t *testing.T) {
 	}
 	if !errors.Is(err, errZoneFull) {
 		t.Errorf("got %v", err)
-	}
-}
-
-func TestRoute53StandIn(t *testing.T) {
-	type recordSet struct {
-		XMLName     xml.Name `xml:"ResourceRecordSet"`
-		Name, Type  string
-		TTL         int
-		AliasTarget *struct{ DNSName string }
-		Records     []struct{ Value string } `xml:"ResourceRecords>ResourceRecord"`
-	}
-
-	sets := map[string]recordSet{"alias": {Name: "cdn.example.com.", Type: "A", AliasTarget: &struct{ DNSName string }{"cdn.test."}}}
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch {
-		case strings.HasSuffix(r.URL.Path, "/hostedzonesbyname"):
-			fmt.Fprint(w, "<R><HostedZones><HostedZone><Id>/hostedzone/Z</Id><Name>example.com.</Name></HostedZone></HostedZones></R>")
-		case r.Method == http.MethodPost:
-			var request struct {
-				Action string    `xml:"ChangeBatch>Changes>Change>Action"`
-				Set    recordSet `xml:"ChangeBatch>Changes>Change>ResourceRecordSet"`
-			}
-
-			_ = xml.NewDecoder(r.Body).Decode(&request)
-			request.Set.Name = strings.Replace(request.Set.Name, "*", `\052`, 1)
-			sets[request.Set.Name+request.Set.Type] = request.Set
-			if request.Action == "DELETE" {
-				delete(sets, request.Set.Name+request.Set.Type)
-			}
-
-			fmt.Fprint(w, "<R><ChangeInfo><Id>C</Id><Status>INSYNC</Status></ChangeInfo></R>")
-		default:
-			fmt.Fprint(w, "<R><ResourceRecordSets>")
-			for _, set := range sets {
-				_ = xml.NewEncoder(w).Encode(set)
-			}
-			fmt.Fprint(w, "</ResourceRecordSets><IsTruncated>false</IsTruncated></R>")
-		}
-	}))
-	defer server.Close()
-
-	t.Setenv("AWS_ENDPOINT_URL", server.URL)
-	client := New(configFor(edge.ProviderRoute53), nil)
-	exercise(t, client)
-	if got, err := client.Get(t.Context(), "example.com", []string{"cdn.example.com"}); len(got) != 1 || got[0].Type != "CNAME" {
-		t.Errorf("the alias is reported as %v, %v", got, err)
 	}
 }
 

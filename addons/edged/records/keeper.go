@@ -23,7 +23,7 @@ const (
 	turnDelay = 3 * time.Second
 	// suspicionDelay is how long a cell must be silent before its edge is withdrawn, unless it is declared dead earlier.
 	suspicionDelay = 2 * time.Second
-	// recheckDelay follows a change or a failure. Route 53 replaces whole record sets, so two edges that write at once
+	// recheckDelay follows a change or a failure. An update replaces a whole record set, so two edges that write at once
 	// can undo each other's change.
 	recheckDelay = 10 * time.Second
 	// auditInterval is how often the zone is read without a reason, to repair the changes of others.

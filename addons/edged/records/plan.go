@@ -155,7 +155,7 @@ func (g goal) manages(host string) bool {
 // unmanaged describes the records of a host that keep failover from working, or returns "".
 func unmanaged(host string, h hostRecords) string {
 	if h.isAlias {
-		return host + " is a CNAME or an alias, so it cannot have address records; delete that record"
+		return host + " is a CNAME, so it cannot have address records; delete that record"
 	}
 
 	for _, address := range h.present {

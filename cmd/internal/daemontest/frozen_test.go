@@ -154,7 +154,7 @@ func TestHelpersAnswerWhileTheirDiskIsFrozen(t *testing.T) {
 			&gwpb.Command{Lease: &gwpb.Lease{Vips: []*gwpb.VIP{{Address: "10.9.0.1", L2: true, Claim: true}}}},
 			&gwpb.Command{Lease: &gwpb.Lease{}},
 		}},
-		{"bpfd", "tunnel vxlan", "subnet 10.64.1.0/24: allowed", []proto.Message{
+		{"bpfd", "", "subnet 10.64.1.0/24: allowed", []proto.Message{
 			&bpfpb.Command{Body: &bpfpb.Command_Network{Network: &bpfpb.Chunk{Data: network, Last: true}}},
 		}},
 		{"volumed", "", "create volume db-0", []proto.Message{

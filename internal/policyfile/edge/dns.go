@@ -17,7 +17,6 @@ import (
 const (
 	ProviderRFC2136    = "rfc2136"
 	ProviderCloudflare = "cloudflare"
-	ProviderRoute53    = "route53"
 )
 
 // DNS configures the changes that the edge makes in DNS: the address records of routes, and DNS-01 challenges.
@@ -25,8 +24,8 @@ type DNS struct {
 	Provider  string // empty disables all changes
 	Server    string // HOST:PORT, for RFC 2136
 	Algorithm string // of TSIG (RFC 8945), for RFC 2136
-	KeyName   string // of the TSIG key, or the AWS access key ID
-	Secret    string // the TSIG secret in base64, the Cloudflare API token, or the AWS secret access key
+	KeyName   string // of the TSIG key
+	Secret    string // the TSIG secret in base64, or the Cloudflare API token
 	Proxied   bool   // address records send visitors through Cloudflare's proxy
 	Zones     []string
 	TTL       time.Duration
@@ -37,8 +36,7 @@ type DNS struct {
 
 const (
 	publicAddressesMax = 2
-	providerUsage      = "rfc2136 SERVER[:PORT] KEYNAME hmac-sha256|hmac-sha512 BASE64SECRET, cloudflare proxied|dns_only TOKEN, " +
-		"or route53 KEYID SECRET"
+	providerUsage      = "rfc2136 SERVER[:PORT] KEYNAME hmac-sha256|hmac-sha512 BASE64SECRET, or cloudflare proxied|dns_only TOKEN"
 )
 
 // setProvider never quotes its input, which contains a secret.
@@ -50,9 +48,6 @@ func (d *DNS) setProvider(words []string) error {
 				`or "cloudflare dns_only TOKEN" to publish the hosts' own addresses`)
 		}
 		d.Proxied = words[1] == "proxied"
-		d.Secret = words[2]
-	case len(words) == 3 && words[0] == ProviderRoute53:
-		d.KeyName = words[1]
 		d.Secret = words[2]
 	case len(words) == 5 && words[0] == ProviderRFC2136:
 		d.Server = words[1]

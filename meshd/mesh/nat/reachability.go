@@ -347,7 +347,6 @@ type Finding struct {
 	Observed   netip.AddrPort
 	Mapping    string // none, one-port, per-destination, unknown
 	Filter     string // open, closed, unknown
-	Mapped     []netip.AddrPort
 }
 
 // Finding returns the current NAT classification.
@@ -355,7 +354,7 @@ func (t *Traversal) Finding() Finding {
 	s := t.scope()
 	v := &t.views[s]
 	f := Finding{Reach: t.class[s], Scope: scopeNames[s], Translated: t.translated(), Observed: v.observed,
-		Mapping: "unknown", Filter: "unknown", Mapped: t.mapped}
+		Mapping: "unknown", Filter: "unknown"}
 
 	switch {
 	case v.at != 0 && !f.Translated:
@@ -444,13 +443,6 @@ func (t *Traversal) Candidates(dst []schema.Candidate) []schema.Candidate {
 		dst = append(dst, schema.Candidate{Address: shown, Reach: reach})
 		if other := t.views[s].other; other.IsValid() && other != shown && reach == wire.ReachPunched {
 			dst = append(dst, schema.Candidate{Address: other, Reach: reach})
-		}
-	}
-
-	for _, extra := range t.mapped {
-		if len(dst) < schema.CandidatesMax &&
-			!slices.ContainsFunc(dst, func(c schema.Candidate) bool { return c.Address == extra }) {
-			dst = append(dst, schema.Candidate{Address: extra, Reach: wire.ReachUnknown})
 		}
 	}
 

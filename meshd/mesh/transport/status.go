@@ -11,14 +11,10 @@ func (t *Transport) NetworkInfo() api.NetworkInfo {
 	info := api.NetworkInfo{
 		Reach: finding.Reach.String(), Scope: finding.Scope, Translated: finding.Translated,
 		Mapping: finding.Mapping, Filter: finding.Filter,
-		Mapped: []string{}, HomeRelays: []api.HomeRelayInfo{}, Candidates: []api.AddressInfo{},
+		HomeRelays: []api.HomeRelayInfo{}, Candidates: []api.AddressInfo{},
 	}
 	if finding.Observed.IsValid() {
 		info.Observed = finding.Observed.String()
-	}
-
-	for _, address := range finding.Mapped {
-		info.Mapped = append(info.Mapped, address.String())
 	}
 
 	for _, id := range t.nat.HomeRelays() {

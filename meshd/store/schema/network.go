@@ -35,7 +35,6 @@ type CellNetwork struct {
 	MTU       uint16 // underlay MTU
 	InUse     bool   // containers have addresses in Subnet
 	IPv6      bool
-	VXLAN     bool
 	Routes    []netip.Prefix // parts of the IPv4 range that the host uses for something else
 	Addresses []netip.Addr   // of the host, which other cells keep their containers from
 	Detours   []uint32       // subnets of the cells that must relay for this one, although they are no home relays
@@ -54,7 +53,7 @@ const (
 // AppendCellNetwork encodes n, without the routes, addresses and detours beyond their limits.
 func AppendCellNetwork(dst []byte, n CellNetwork) []byte {
 	var flags byte
-	for bit, set := range [...]bool{n.InUse, n.IPv6, n.VXLAN} {
+	for bit, set := range [...]bool{n.InUse, n.IPv6} {
 		if set {
 			flags |= 1 << bit
 		}
@@ -91,7 +90,7 @@ func ParseCellNetwork(value []byte) (CellNetwork, error) {
 		case tag == tagClaim && len(field) == claimSize:
 			n.Subnet, n.PublicKey = binary.BigEndian.Uint32(field), [32]byte(field[4:])
 			n.MTU = binary.BigEndian.Uint16(field[36:])
-			n.InUse, n.IPv6, n.VXLAN = field[38]&1 != 0, field[38]&2 != 0, field[38]&4 != 0
+			n.InUse, n.IPv6 = field[38]&1 != 0, field[38]&2 != 0
 		case tag == tagRange4, tag == tagRange6:
 			ranges[tag-tagRange4] = string(field)
 		case tag == tagRoute && isRoute && len(n.Routes) < NetworkRoutesMax:

@@ -12,7 +12,7 @@ import (
 func FuzzCellNetwork(f *testing.F) {
 	largest := CellNetwork{
 		Subnet: clusternet.Default.Guess(1, 0), PublicKey: [32]byte{1}, Range: clusternet.Default, MTU: 1500, InUse: true,
-		VXLAN: true, Routes: slices.Repeat([]netip.Prefix{netip.MustParsePrefix("10.77.0.0/16")}, NetworkRoutesMax),
+		Routes:    slices.Repeat([]netip.Prefix{netip.MustParsePrefix("10.77.0.0/16")}, NetworkRoutesMax),
 		Addresses: slices.Repeat([]netip.Addr{netip.MustParseAddr("2001:db8::1")}, NetworkAddressesMax),
 		Detours:   make([]uint32, NetworkDetoursMax),
 	}

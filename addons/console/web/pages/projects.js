@@ -29,8 +29,7 @@ export const addressesOf = p => servicesOf(p).flatMap(f.addressesOf).sort((a, b)
 export function projects() {
   const others = store.status.workloads.filter(w => !w.project).length;
   return [
-    ui.heading('Projects', 'Your applications, one for each Compose file',
-      !store.readOnly && h('a.button.primary', {href: ui.href('deploy')}, 'Deploy')),
+    ui.heading('Projects', 'Your applications, one for each Compose file'),
     h('.stack', alarms()),
     ui.card('', ui.table('projects', store.projects, [
       ['Project', p => h('a', {href: ui.href('projects', p.name)}, h('b', p.name)), {sort: p => p.name}],
@@ -39,7 +38,7 @@ export function projects() {
       ['Host', p => hostLinks(p.cells)],
       ['Release', p => p.release ? h('a', {href: ui.href('projects', p.name, 'releases')}, p.release) : f.none],
       ['Last backup', p => f.volumesOf(servicesOf(p)).length ? backupAge(p.backup) : f.none],
-    ], ui.empty('projects', 'No projects yet', 'Choose Deploy, or run `colloid up -d`.'))),
+    ], ui.empty('projects', 'No projects yet', 'Run `colloid up -d`.'))),
     others > 0 && h('p.muted', 'Outside any project: ', h('a', {href: ui.href('workloads')}, f.count(others, 'workload'))),
   ];
 }

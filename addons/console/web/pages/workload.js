@@ -4,13 +4,12 @@ import {h} from '../dom.js';
 import * as f from '../format.js';
 import {now, resource, store} from '../store.js';
 import * as ui from '../ui.js';
-import {edit} from './editor.js';
 import {logs} from './logs.js';
 import {terminal} from './terminal.js';
 import {timeline} from './timeline.js';
 
 const tabs = new Map(Object.entries({
-  summary, logs: w => logs(w.key), terminal, placement, releases: w => timeline(f.projectOf(w), w), definition, edit, events,
+  summary, logs: w => logs(w.key), terminal, placement, releases: w => timeline(f.projectOf(w), w), definition, events,
 }));
 
 const details = w => resource(`workloads/${encodeURIComponent(w.key)}`);

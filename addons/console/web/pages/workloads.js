@@ -17,10 +17,9 @@ export function workloads() {
     ...w, name: f.nameOf(w.key), state: f.workloadState(w), restarts: f.total(w.instances, 'restarts'),
     cpu: f.total(usage.get(w.key) ?? [], 'millicores'), memory: f.total(usage.get(w.key) ?? [], 'memory_bytes'),
   })).sort((a, b) => f.compare(a.name, b.name));
-  const title = ui.heading('Workloads', 'Containers, modules and processes that the cluster should run',
-    !store.readOnly && h('a.button.primary', {href: ui.href('deploy')}, 'Deploy'));
+  const title = ui.heading('Workloads', 'Containers, modules and processes that the cluster should run');
   if (!all.length) {
-    return [title, ui.card('', ui.empty('workloads', 'No workloads yet', 'Choose Deploy, or run `colloid apply -f compose.yaml`.'))];
+    return [title, ui.card('', ui.empty('workloads', 'No workloads yet', 'Run `colloid apply -f compose.yaml`.'))];
   }
   const {query, group = 'All'} = store.view;
   const found = all.filter(w => f.matches(query, w.key, w.project, f.shortImage(w.image), f.label(w.state)));
