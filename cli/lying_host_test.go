@@ -115,7 +115,7 @@ var otherCommands = strings.Split("backups ls,backups now,backups verify,cells a
 	"cluster control backup,cluster control status,cluster diff,cluster lock,cluster metrics,cluster policy check,"+
 	"cluster policy show,cluster pull,cluster rebalance,cluster token create,cluster token ls,cluster token revoke,"+
 	"cluster token rotate,cluster unlock,cluster waive,connect,console,context ls,context rm,context set,context use,convert,"+
-	"diff,doctor,events,explain,images ls,images outdated,images prune,images pull,images rm,logs,network check,network ingress ca,"+
+	"doctor,events,explain,images ls,images outdated,images prune,images pull,images rm,logs,network check,network ingress ca,"+
 	"network ingress renew,network vips,ps,relay,releases status,service,status,top,trust operator keygen,trust operator show,"+
 	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,"+
 	"cluster witness rm,cluster witness set,cluster witness test,"+

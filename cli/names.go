@@ -25,14 +25,15 @@ func noSubcommand(command *cobra.Command, arguments []string) error {
 		client.DidYouMean(suggestCommands(command, arguments[0])))
 }
 
-// synonyms maps the words of Docker, Compose, kubectl and others to the commands that do the same here.
-var synonyms = map[string]string{
+// Synonyms maps the words of Docker, Compose, kubectl and others to the commands that do the same here.
+var Synonyms = map[string]string{
 	"container":  "ps",
 	"containers": "ps",
 	"cordon":     "cells drain",
 	"deploy":     "apply",
 	"describe":   "explain",
 	"destroy":    "delete",
+	"diff":       "up --dry-run",
 	"hosts":      "cells",
 	"info":       "status",
 	"inspect":    "get",
@@ -57,7 +58,7 @@ var synonyms = map[string]string{
 // suggestCommands returns what the operator may have meant by a word that is no subcommand of parent: a synonym, else
 // the nearest commands of that name further down, else similar names.
 func suggestCommands(parent *cobra.Command, word string) []string {
-	if synonym, ok := synonyms[word]; ok && !parent.HasParent() {
+	if synonym, ok := Synonyms[word]; ok && !parent.HasParent() {
 		return []string{"`" + cmdline.Format("colloid %s", strings.Fields(synonym)) + "`"}
 	}
 

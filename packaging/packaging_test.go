@@ -1,4 +1,4 @@
-// Package packaging tests the release scripts with stand-in packages. `make check-packages` and `make vm-install` test
+// Package packaging tests the release scripts with stand-in packages. `make check-packages` and `make vm SUITE=install` test
 // the real ones.
 package packaging
 

@@ -91,7 +91,7 @@ func TestEachStepOfAStopMayFail(t *testing.T) {
 }
 
 func TestServiceSurvivesAPausedImageStore(t *testing.T) {
-	testenv.Soak(t)
+	testenv.AfterGate(t)
 	c := newContainers(t, "allow_unlimited true")
 	d := c.daemon(0)
 	d.Run(t)

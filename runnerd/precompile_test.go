@@ -377,7 +377,7 @@ func TestPrefetchChecksPolicy(t *testing.T) {
 
 // This alternates launches with and without a concurrent compilation.
 func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-core")
 	if testing.Short() {
 		t.Skip("compiles a large module several times: not with -short")
 	}

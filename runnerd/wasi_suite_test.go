@@ -23,7 +23,7 @@ import (
 // TestOfficialWASISuite runs the preview 1 tests of github.com/WebAssembly/wasi-testsuite in real workers.
 // COLLOID_WASI_SUITE must name a checkout of its branch prod/testsuite-base.
 func TestOfficialWASISuite(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "soak")
 	const plainWazero = 58
 	modules, _ := filepath.Glob(os.Getenv("COLLOID_WASI_SUITE") + "/tests/*/testsuite/wasm32-wasip1/*.wasm")
 	if len(modules) == 0 || !testenv.Has(testenv.Containers) {

@@ -18,7 +18,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 300
     # The tests need Debian 12 and root, and create namespaces, cgroups and mounts. /tmp is a volume because overlayfs
     # cannot be stacked on the container's own, and /dev is the host's so that new loop devices appear.
     container:
@@ -29,6 +29,7 @@ jobs:
         - /dev:/dev
     env:
       COLLOID_CI_LOGS: /tmp/colloid-ci
+      COLLOID_STRICT: 1
       COLLOID_EXPECTED_SKIP: cgroup v1
     steps:
       - uses: actions/checkout@v5
@@ -38,7 +39,7 @@ jobs:
       - if: github.event_name != 'schedule'
         run: .ci/run
       - if: github.event_name == 'schedule'
-        run: mkdir -p "$COLLOID_CI_LOGS" && make test-full SHUFFLE=on TEST_RECORD="$COLLOID_CI_LOGS/full.json"
+        run: make test-full SHUFFLE=on RECORDS="$COLLOID_CI_LOGS"
       - if: failure()
         uses: actions/upload-artifact@v5
         with:

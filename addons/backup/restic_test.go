@@ -76,7 +76,7 @@ func TestFailedSourceLeavesNoSnapshot(t *testing.T) {
 }
 
 func TestSFTP(t *testing.T) {
-	testenv.Soak(t)
+	testenv.AfterGate(t)
 	if _, err := os.Stat("/usr/sbin/sshd"); err != nil || !testenv.Has(testenv.Mounts) {
 		t.Skip("needs root and the Debian package openssh-server")
 	}

@@ -95,7 +95,6 @@ func TestNoSecretIsShownOrStored(t *testing.T) {
 		"s3_key id hunter2":                                   "backup",
 		`mirror "postgres://a:hunter2@db/audit"`:              "controld",
 		"dns_provider cloudflare dns_only hunter2":            "edged",
-		"dns_provider cloudflare dns_only hunter2":            "edged",
 		"dns_provider rfc2136 ns key hmac-sha256 hunter2":     "edged",
 		"neighbor 10.0.0.1 { password hunter2; asn 1 }":       "gwd",
 		"witness https://a.example { token hunter2 }":         "blockd",

@@ -147,7 +147,7 @@ func (w *writer) lostRace(key string, change client.Change, now *client.Stored) 
 
 	remedy := "Review it with `colloid get`, and repeat the command."
 	if change.IsOriginal {
-		remedy = "To review the changes, repeat the command with --dry-run."
+		remedy = "Review the changes with --dry-run, and then apply again."
 	}
 
 	w.hasConflict = true

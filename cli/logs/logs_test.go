@@ -75,13 +75,13 @@ func TestLinesOfReplicasAreMerged(t *testing.T) {
 // Just after an update, status can list an instance that its cell has already removed.
 func TestRemovedInstanceDoesNotFailTheHistory(t *testing.T) {
 	for _, c := range []struct{ history, notFound, wantFailure bool }{
-		{History: true, notFound: true},
-		{History: true, wantFailure: true},
+		{history: true, notFound: true},
+		{history: true, wantFailure: true},
 		{notFound: true, wantFailure: true},
 	} {
 		var output bytes.Buffer
 		a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
-		f := &Follower{app: a, printer: newLogPrinter(a, false), history: c.history}
+		f := &Follower{app: a, printer: newLogPrinter(a, false), History: c.history}
 
 		f.ended(&source{replica: client.Replica{Key: "spread.web"}}, &client.Refused{Reason: "refused", NotFound: c.notFound})
 		if f.failed != c.wantFailure {

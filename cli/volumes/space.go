@@ -26,6 +26,7 @@ type ReplicaUsage struct {
 	DiskBytes      uint64 `json:"disk_bytes"`
 }
 
+// ShowUsage prints the disk space of each replica.
 func ShowUsage(ctx context.Context, s *client.Session, format client.OutputFormat) error {
 	status, err := s.Status(false)
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
+// PrintList prints the table of volumes and their alarms.
 func PrintList(a *client.App, status *api.Status) error {
 	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "HISTORY", "FREE", "FAILOVER", "AT RISK", "EVERY",
 		"BACKUP", "REPLICAS")

@@ -75,7 +75,31 @@ const (
 // again, because passing twice does not undo what has happened once.
 func Guards(t testing.TB, promise Promise) { t.Attr(GuardsAttribute, string(promise)) }
 
-// Soak skips a long-running test unless the soak tier is selected.
+// Size returns the size at which a test runs: its smallest, or the soak's.
+func Size[T any](smallest, soak T) T {
+	if IsSoak() {
+		return soak
+	}
+	return smallest
+}
+
+// AfterGate is like Full for a package test that the gate leaves out too, because of its duration or the tools that it needs.
+func AfterGate(t testing.TB) {
+	t.Helper()
+	if !IsFull() || os.Getenv("COLLOID_SAMPLE") != "" {
+		t.Skip(SkipToFull + ": not in the gate")
+	}
+}
+
+// Suite skips a benchmark, or a test of third-party software, unless a make target of its own or the soak runs it.
+func Suite(t testing.TB, target string) {
+	t.Helper()
+	if !IsSoak() {
+		t.Skip(SkipPrefix + target)
+	}
+}
+
+// Soak skips a further case of a test, except in the soak. The test's smallest case must run in the full tier.
 func Soak(t testing.TB) {
 	t.Helper()
 	if !IsSoak() {

@@ -6,7 +6,7 @@ import (
 )
 
 // BenchmarkColdStart measures validating, loading and instantiating a cached module. It excludes process and sandbox
-// startup. `make bench` reports it as wasm_cold_ms.
+// startup. `make bench-core` reports it as wasm_cold_ms.
 func BenchmarkColdStart(b *testing.B) {
 	settings := &Settings{
 		Workload: "test", Capabilities: allCapabilities, MemoryPages: 256,

@@ -153,7 +153,7 @@ func isTarget(f *function) bool {
 }
 
 // notShipped are packages whose input comes from tests and developers.
-var notShipped = []string{"test/bench", "test/e2e", "examples", "test/archtest", "test/invariants", "test/testreport", "test/gate",
+var notShipped = []string{"test/bench", "test/e2e", "examples", "test/archtest", "test/invariants", "test/tiers",
 	"test/mutants", "test/chaos", "test/clitest", "test/cluster", "test/demo", "test/differential", "test/dockerd", "test/vm", "internal/testenv",
 	"runnerd/image/imagetest", "runnerd/runnerdtest", "runnerd/sandbox/escape", "test/sim/search", "cmd/colloid-sim", "cmd/colloid-lab"}
 

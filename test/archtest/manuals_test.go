@@ -211,6 +211,12 @@ func TestManualsNameTargetsThatExist(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	benchmarks, err := os.ReadFile(root + "test/bench/run")
+	if err != nil {
+		t.Fatal(err)
+	}
+	makefile = append(makefile, regexp.MustCompile(`(?m)^(\w+)\)`).ReplaceAll(benchmarks, []byte("bench-$1:"))...)
+
 	for _, m := range loadManuals(t) {
 		for _, code := range append(m.blocks, m.spans...) {
 			for _, line := range shellLines(code) {

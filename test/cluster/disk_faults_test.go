@@ -11,10 +11,12 @@ import (
 )
 
 func TestAHostWithAFaultyDisk(t *testing.T) {
-	testenv.Soak(t)
+	testenv.AfterGate(t)
 	if err := CheckHosts(); err != nil {
 		t.Skip(err)
 	}
+
+	testenv.Admit(t, testenv.Heavy)
 
 	must := func(err error) {
 		t.Helper()

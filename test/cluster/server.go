@@ -20,6 +20,7 @@ func (c *Cell) Serve(arguments ...string) (url string, err error) {
 
 	command := exec.Command(c.cluster.Program("colloid"),
 		append(arguments, "--socket", c.Socket(), "--listen", "127.0.0.1:0")...)
+	command.Env = append(os.Environ(), c.ClientEnvironment...)
 
 	// The working directory marks the process as one of the cell's.
 	command.Dir, command.Stderr, command.SysProcAttr = c.Directory, log, &syscall.SysProcAttr{Setsid: true}

@@ -9,7 +9,11 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
+
+	"github.com/google/nftables"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
@@ -36,10 +40,6 @@ func (o Options) describeHosts() string {
 	return "three hosts"
 }
 
-// errCannotStart marks a failure before the bakery's first visit. The probes cannot foresee all that a machine may lack, such
-// as a kernel module or free space.
-var errCannotStart = errors.New("the bakery could not start")
-
 // Run plays the demo on a new cluster. The working directory must be in the source tree, which has the examples.
 func Run(ctx context.Context, options Options) error {
 	if options.File != "" {
@@ -48,6 +48,9 @@ func Run(ctx context.Context, options Options) error {
 
 	if _, err := testenv.ModuleRoot(); err != nil {
 		return fmt.Errorf("find the examples: %w; run the demo in Colloid's source tree", err)
+	}
+	if !options.Keep {
+		options.Cluster.Helpers = without(options.Cluster.Helpers, "consoled", "controld")
 	}
 	if options.Tour {
 		return runTour(ctx, options, false)
@@ -58,13 +61,50 @@ func Run(ctx context.Context, options Options) error {
 		return runTour(ctx, options, false)
 	}
 
-	err := runStory(ctx, options)
-	if errors.Is(err, errCannotStart) && ctx.Err() == nil {
+	if err := checkKernelAndDisk(); err != nil {
 		announceTour(err)
 		return runTour(ctx, options, true)
 	}
 
-	return err
+	if !options.Keep {
+		options.Cluster.Helpers = without(options.Cluster.Helpers, "gwd")
+		options.Cluster.Programs = nil
+		options.Cluster.Modules = nil
+	}
+	return runStory(ctx, options)
+}
+
+func without(names []string, unwanted ...string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(unwanted, name) })
+}
+
+// checkKernelAndDisk returns what a machine that allows containers still lacks to start one.
+func checkKernelAndDisk() error {
+	if err := unix.MountSetattr(-1, "", 0, &unix.MountAttr{}); errors.Is(err, unix.ENOSYS) {
+		return errors.New("containers need Linux 5.15 or later")
+	}
+
+	overlay, err := unix.Fsopen("overlay", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return fmt.Errorf("containers need overlayfs (%w)", err)
+	}
+	unix.Close(overlay)
+
+	if _, err := new(nftables.Conn).ListTables(); err != nil {
+		return fmt.Errorf("containers need nftables (%w)", err)
+	}
+
+	var disk unix.Statfs_t
+	if err := unix.Statfs(os.TempDir(), &disk); err != nil {
+		return err
+	}
+	if disk.Type == unix.OVERLAYFS_SUPER_MAGIC {
+		return fmt.Errorf("containers cannot keep their files in %s, which is on overlayfs (set TMPDIR)", os.TempDir())
+	}
+	if disk.Bavail*uint64(disk.Bsize) < 4<<30 {
+		return fmt.Errorf("the bakery needs 4 GiB of free space in %s", os.TempDir())
+	}
+	return nil
 }
 
 func announceTour(cause error) {

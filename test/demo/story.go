@@ -84,7 +84,8 @@ func runStory(ctx context.Context, options Options) error {
 
 	s := &story{cluster: c, shell: shell{cluster: c, directory: filepath.Join(c.Directory, "bakery")}}
 	if err := s.deploy(ctx, options.Cluster.Binaries); err != nil {
-		return errors.Join(fmt.Errorf("%w: %w", errCannotStart, err), c.Close())
+		s.shell.diagnose(ctx)
+		return errors.Join(fmt.Errorf("start the bakery: %w", err), c.Close())
 	}
 	if err := s.play(ctx); err != nil {
 		s.shell.diagnose(ctx)

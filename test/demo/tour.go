@@ -4,9 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
@@ -31,6 +35,10 @@ func (t *tour) say(format string, arguments ...any) {
 
 // runTour plays the tour on a new cluster.
 func runTour(ctx context.Context, options Options, basic bool) error {
+	if err := buildTour(options.Cluster); err != nil {
+		return err
+	}
+
 	t := &tour{start: time.Now(), ids: map[*cluster.Cell]string{}, basic: basic}
 	t.synchronous = !basic && options.Cluster.HelperPolicies["mountd"] == cluster.SyncPolicy
 	options.Cluster.Log = t.say
@@ -140,4 +148,29 @@ func indent(text string) string {
 		b.WriteString("         " + line)
 	}
 	return b.String()
+}
+
+// buildTour builds the programs that only the tour needs, if they are missing.
+func buildTour(options cluster.Options) error {
+	directory, err := filepath.Abs(options.Binaries)
+	if err != nil {
+		return err
+	}
+	isMissing := func(name string) bool {
+		_, err := os.Stat(filepath.Join(directory, name))
+		return err != nil
+	}
+	if !slices.ContainsFunc(slices.Concat(options.Helpers, options.Programs, options.Modules), isMissing) {
+		return nil
+	}
+
+	fmt.Println("Compiling the tour's programs.")
+	packages := []string{"./examples/hello"}
+	if slices.Contains(options.Helpers, "gwd") {
+		packages = append(packages, "./cmd/gwd")
+	}
+	if err := testenv.Build(directory, packages...); err != nil {
+		return err
+	}
+	return testenv.BuildModule(filepath.Join(directory, module), "./examples/hello-wasm")
 }

@@ -16,7 +16,7 @@ import (
 var rewrite = flag.Bool("rewrite", false, "write the recordings or the reference instead of checking them")
 
 func TestRecordingsMatchDocker(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "test-docker")
 	dockerd.Needs(t)
 	hostPaths := HostPaths(t)
 	engine := dockerd.Start(t)

@@ -10,7 +10,7 @@ import (
 )
 
 func TestEngineRunsAContainer(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "test-docker")
 	e := Start(t)
 
 	archive := filepath.Join(t.TempDir(), "root.tar")

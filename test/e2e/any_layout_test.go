@@ -68,6 +68,7 @@ func TestHostsJoinByTheBestAddress(t *testing.T) {
 // The third cell reaches both others, and is neither's home relay.
 func TestSyncVolumeThroughARelay(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -27,7 +27,8 @@ const (
 
 // TestBenchmarkIdleApplications prints the CPU use of a host with and without idle applications.
 func TestBenchmarkIdleApplications(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-cluster")
+	testenv.Admit(t, testenv.Exclusive)
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -72,7 +73,8 @@ func idlePercent(t *testing.T, processes func() []int) (total float64) {
 
 // TestBenchmarkApplicationGaps prints the longest wait of a visitor during an update, a drain and a clean reboot.
 func TestBenchmarkApplicationGaps(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-cluster")
+	testenv.Admit(t, testenv.Exclusive)
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -117,7 +119,8 @@ func printMedian(t *testing.T, name string, values []float64) {
 
 // TestBenchmarkApplicationsUnderDocker takes the same measurements of one Docker host, with published ports for routes.
 func TestBenchmarkApplicationsUnderDocker(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-cluster")
+	testenv.Admit(t, testenv.Exclusive)
 	dockerd.Needs(t)
 	f := start(t, 1)
 	host := f.Cells[0]

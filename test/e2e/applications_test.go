@@ -84,7 +84,7 @@ func ordersImage(t testing.TB) v1.Image {
 //	write N      stores something
 //	verify N...  checks that those writes are there, and in a stack that no write is there twice
 func TestApplicationsUnderFaults(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "test-apps")
 	needProvisioning(t)
 	f := startHosts(t, 3)
 	f.shell("colloid init root@host1 --packages v1")

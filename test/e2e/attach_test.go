@@ -50,10 +50,7 @@ func (f *fixture) background(cell *cluster.Cell, arguments ...string) *command {
 func (f *fixture) backgroundAs(user *syscall.Credential, cell *cluster.Cell, arguments ...string) *command {
 	f.t.Helper()
 	c := &command{done: make(chan error, 1)}
-	c.Cmd = exec.CommandContext(f.t.Context(), f.Program("colloid"), append([]string{"--socket", cell.Socket()}, arguments...)...)
-	if isSigned(f.t) {
-		c.Cmd = cell.CLI(f.t.Context(), arguments...)
-	}
+	c.Cmd = cell.CLI(f.t.Context(), arguments...)
 
 	output, err := c.StdoutPipe()
 	if err != nil {
@@ -191,16 +188,33 @@ func (f *fixture) index(from, on *cluster.Cell) int {
 	return -1
 }
 
-// operatorKey generates an operator key for all commands of the test, and returns the host policy line that trusts it.
-// It changes the environment of the process, so a parallel test needs newOperator instead.
+// operators has the environment of each test's operator, by the test's name.
+var operators sync.Map
+
+// operatorKey generates an operator key for the clusters that the test starts afterwards, and returns the host policy
+// line that trusts it.
 func operatorKey(t *testing.T, name string) string {
 	t.Helper()
 	line, environment := newOperator(t, name)
-	for _, variable := range environment {
-		key, value, _ := strings.Cut(variable, "=")
-		t.Setenv(key, value)
-	}
+	operators.Store(t.Name(), environment)
+	t.Cleanup(func() { operators.Delete(t.Name()) })
 	return line
+}
+
+// operatorOf returns the environment of the operator that operatorKey has last generated for a test, or nil.
+func operatorOf(t *testing.T) []string {
+	stored, _ := operators.Load(t.Name())
+	environment, _ := stored.([]string)
+	return environment
+}
+
+func operatorKeyFile(t *testing.T) string {
+	return strings.TrimPrefix(operatorOf(t)[0], "COLLOID_OPERATOR_KEY=")
+}
+
+// useKey makes the commands on a cell sign with the key in a file.
+func useKey(cell *cluster.Cell, path string) {
+	cell.ClientEnvironment = append(cell.ClientEnvironment, "COLLOID_OPERATOR_KEY="+path)
 }
 
 // newOperator generates an operator key. It returns the host policy line that trusts the key, and the environment
@@ -245,10 +259,11 @@ func (f *fixture) fails(cell *cluster.Cell, exit int, message string, arguments 
 func TestExecNeedsAGrant(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Security)
+	t.Parallel()
 	outsider := operatorKey(t, "stranger")
-	unknownKey := os.Getenv("COLLOID_OPERATOR_KEY")
+	unknownKey := operatorKeyFile(t)
 	line := operatorKey(t, "anna")
-	annaKey := os.Getenv("COLLOID_OPERATOR_KEY")
+	annaKey := operatorKeyFile(t)
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec hello\n" + line})
 	a := f.Cells[0]
 	f.run(a, 0, "apply", "-f", f.config(1, ""))
@@ -278,11 +293,11 @@ func TestExecNeedsAGrant(t *testing.T) {
 	}
 
 	// Unknown operators are rejected.
-	t.Setenv("COLLOID_OPERATOR_KEY", unknownKey)
+	useKey(from, unknownKey)
 	f.fails(from, 1, "colloid trust operator show", "exec", "hello/0", "--", "true")
-	t.Setenv("COLLOID_OPERATOR_KEY", unknownKey+"-absent")
+	useKey(from, unknownKey+"-absent")
 	f.fails(from, 2, "colloid trust operator keygen", "exec", "hello/0", "--", "true")
-	t.Setenv("COLLOID_OPERATOR_KEY", annaKey)
+	useKey(from, annaKey)
 	if strings.Contains(outsider, strings.Fields(line)[2]) {
 		t.Fatal("two generated keys are identical")
 	}
@@ -340,7 +355,7 @@ func (f *fixture) ends(c *command, exit int, message string) {
 // replay presents a used grant, one for another workload, and an expired one.
 func (f *fixture) replay(from, host *cluster.Cell) {
 	f.t.Helper()
-	text, err := os.ReadFile(os.Getenv("COLLOID_OPERATOR_KEY"))
+	text, err := os.ReadFile(operatorKeyFile(f.t))
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -424,7 +439,7 @@ func (f *fixture) throughput(from *cluster.Cell) string {
 	f.t.Helper()
 	data := make([]byte, 10<<20)
 	rand.Read(data)
-	c := exec.CommandContext(f.t.Context(), f.Program("colloid"), "--socket", from.Socket(), "exec", "-i", "hello/0", "--", "cat")
+	c := from.CLI(f.t.Context(), "exec", "-i", "hello/0", "--", "cat")
 	c.Stdin = bytes.NewReader(data)
 	began := time.Now()
 
@@ -439,6 +454,7 @@ func (f *fixture) throughput(from *cluster.Cell) string {
 // This covers window size, resizing, Ctrl-C, the exit status and restoring the local terminal.
 func TestExecOnATerminal(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec *\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
@@ -451,7 +467,7 @@ func TestExecOnATerminal(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	c := exec.CommandContext(t.Context(), f.Program("colloid"), "--socket", others[0].Socket(), "exec", "-it", "hello/0", "--", "sh")
+	c := others[0].CLI(t.Context(), "exec", "-it", "hello/0", "--", "sh")
 	c.Stdin, c.Stdout, c.Stderr = slave, slave, slave
 	c.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	if err := c.Start(); err != nil {

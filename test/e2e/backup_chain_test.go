@@ -75,6 +75,7 @@ func (f *backupFixture) difference(count int) (b api.Backup, pack string) {
 func TestBackupsOfDifferences(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
+	t.Parallel()
 	withEachKind(t, func(t *testing.T, f *backupFixture) {
 		f.configure(f.destination, backupPassword, "every 24h")
 		f.countTo(1)
@@ -119,6 +120,7 @@ func TestBackupsOfDifferences(t *testing.T) {
 
 func TestAnIdleVolumeIsBackedUpWithoutSnapshotOrUpload(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	withEachKind(t, func(t *testing.T, f *backupFixture) {
 		f.countTo(1)
 		f.configure(f.destination, backupPassword, "every 5s")
@@ -155,6 +157,7 @@ func TestAnIdleVolumeIsBackedUpWithoutSnapshotOrUpload(t *testing.T) {
 
 func TestASlowBackupHoldsNothingUp(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	withEachKind(t, func(t *testing.T, f *backupFixture) {
 		f.configure(f.destination, backupPassword, "every 24h")
 		f.countTo(1)

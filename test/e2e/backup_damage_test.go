@@ -38,6 +38,7 @@ const repairPacks = `restic check --read-data >advice 2>&1 || true; grep '^resti
 func TestThePrintedRemedyHealsDamagedBackups(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
+	t.Parallel()
 	debimage.Installed(t, "conda/restic/bin/restic")
 	if !inPrivateMounts(t) {
 		return
@@ -68,6 +69,7 @@ func TestThePrintedRemedyHealsDamagedBackups(t *testing.T) {
 
 func TestADamagedBackupGivesItsUndamagedFiles(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	debimage.Installed(t, "conda/restic/bin/restic")
 	if !inPrivateMounts(t) {
 		return

@@ -68,6 +68,7 @@ func startDiskBackups(t *testing.T, size string) *backupFixture {
 func TestTheGuideRestoresADiskImageWithoutColloid(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -110,6 +111,7 @@ func TestTheGuideRestoresADiskImageWithoutColloid(t *testing.T) {
 
 func TestABackupFitsEitherKindOfVolume(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -134,6 +136,7 @@ func TestABackupFitsEitherKindOfVolume(t *testing.T) {
 
 func TestACopyFromABackupGetsNoDeletedData(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -160,6 +163,7 @@ func TestACopyFromABackupGetsNoDeletedData(t *testing.T) {
 
 func TestAVolumeOnAFullDiskIsBackedUp(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -184,6 +188,7 @@ func TestAVolumeOnAFullDiskIsBackedUp(t *testing.T) {
 func TestAnInterruptedRestoreWithoutUndoMountsNothing(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -212,6 +217,7 @@ func TestAnInterruptedRestoreWithoutUndoMountsNothing(t *testing.T) {
 
 func TestTheWeeklyCheckFindsACorruptFileSystem(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -238,7 +244,8 @@ func TestTheWeeklyCheckFindsACorruptFileSystem(t *testing.T) {
 }
 
 func TestIdleVolumesCostABusyOneNothing(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -270,7 +277,8 @@ func TestIdleVolumesCostABusyOneNothing(t *testing.T) {
 }
 
 func TestAVersionedBucketOutlivesAThief(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	f := startBackups(t, 1)
 	guide := backupGuide(t, "guides", "A destination that a stolen host cannot erase")
 	endpoint, mc := f.startMinIO("operator", "private-key")
@@ -410,6 +418,7 @@ func (f *syncFixture) startBackups() *backupFixture {
 
 func TestAStoppedVolumeIsUploadedOnlyAfterAChange(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -437,6 +446,7 @@ func TestAStoppedVolumeIsUploadedOnlyAfterAChange(t *testing.T) {
 
 func TestBackupsGoOnDuringASlowCheck(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	f := startBackups(t, 1)
 	f.deploy("volume data /data freeze=1m")
 	f.countTo(1)
@@ -470,6 +480,7 @@ func (f *fixture) startMinIO(user, password string) (url, client string) {
 
 func TestDaysAndLargeChangesAreStoredApart(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

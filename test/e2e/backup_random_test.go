@@ -40,15 +40,17 @@ const (
 
 // COLLOID_BACKUP_TIME sets the duration. COLLOID_BACKUP_SEED repeats a random sequence, though not its timing.
 func TestEveryBackupOfARandomHistoryRestoresWithoutColloid(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
 	needRestic(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	if !inPrivateMounts(t) {
 		return
 	}
 
 	seed, seedErr := strconv.ParseUint(cmp.Or(os.Getenv("COLLOID_BACKUP_SEED"), fmt.Sprint(time.Now().Unix())), 10, 64)
-	duration, durationErr := time.ParseDuration(cmp.Or(os.Getenv("COLLOID_BACKUP_TIME"), "30m"))
+	duration, durationErr := time.ParseDuration(cmp.Or(os.Getenv("COLLOID_BACKUP_TIME"), testenv.Size("2m", "30m")))
 	t.Logf("COLLOID_BACKUP_SEED=%d", seed)
 
 	cells := startOnDisks(t, cluster.Options{Helpers: []string{"backup"}}, "blockd", "3G", "3G", "3G")

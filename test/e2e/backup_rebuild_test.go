@@ -26,16 +26,16 @@ table inet link {
 }
 END`
 
-// Two hosts run the projects, and the third keeps their backups. COLLOID_REBUILD_MIB sets another size than 4 GiB.
+// Two hosts run the projects, and the third keeps their backups. COLLOID_REBUILD_MIB sets another size.
 func TestARebuildOutlastsASlowLinkAndARestart(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	if _, err := exec.LookPath("nft"); err != nil {
 		t.Skip("needs the Debian package nftables")
 	}
 
 	const part = 2 << 30
 	p := startTeam(t, 3)
-	size := p.number(cmp.Or(os.Getenv("COLLOID_REBUILD_MIB"), "4096")) << 20
+	size := p.number(cmp.Or(os.Getenv("COLLOID_REBUILD_MIB"), testenv.Size("1024", "4096"))) << 20
 	p.step("set up", func() { p.setUpPhotos(size) })
 	for number := 1; number <= 2; number++ {
 		p.check(p.host(number).Replace(t.Context()))
@@ -78,8 +78,8 @@ func TestARebuildOutlastsASlowLinkAndARestart(t *testing.T) {
 	moved := p.number(p.shell("nft list counter inet link moved | sed -n 's/.*bytes //p'"))
 	downloaded := p.number(p.on(p.host(3), sent)) - sentBefore
 	t.Logf("%s was restarted; the laptop has moved %d KiB, and the destination has sent %d MiB", owner.Name, moved>>10, downloaded>>20)
-	if moved > size/100 || downloaded > size+part+size/20 {
-		t.Error("want under 1 % on the laptop, and at most one part twice")
+	if moved > max(size, 4<<30)/100 || downloaded > size+part+size/20 {
+		t.Error("want under 1 % of 4 GiB or more on the laptop, and at most one part twice")
 	}
 	p.patiently("colloid exec photos-web/0 -- busybox md5sum -c /data/sum")
 }

@@ -29,6 +29,7 @@ const (
 func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
 	testenv.Full(t)
 	needRestic(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -237,6 +238,7 @@ func (s *stack) restoreWithResticAlone(destination, id string) {
 
 func TestARebuiltClusterRestoresFromItsOwnBackups(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	lost := startBackups(t, 1)
 	lost.deploy("volume data /data freeze=1m")
 	lost.configure(lost.destination, backupPassword, "every 24h")

@@ -245,7 +245,8 @@ func TestAWaitingProjectTakesNoRoomInARestore(t *testing.T) {
 
 // The volume of a stopped workload is not mounted, and that of a scheduled job exists only after its first run.
 func TestBackupOfStoppedWorkloads(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -315,7 +316,8 @@ func (f *backupFixture) findRestic(argument string) (host *cluster.Cell, pid int
 }
 
 func TestFailedBackupsDamageNothing(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -388,7 +390,8 @@ func TestFailedBackupsDamageNothing(t *testing.T) {
 }
 
 func TestAnotherHostTakesOverBackups(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	f := startBackups(t, 3)
 	f.deploy("replication snapshot; volume data /data; failover_after 5s")
 	const every = 15 * time.Second
@@ -446,7 +449,8 @@ func TestAnotherHostTakesOverBackups(t *testing.T) {
 }
 
 func TestBackupsExpireOnlyByAge(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	f := startBackups(t, 1)
 	f.deploy("volume data /data")
 	f.configure(f.destination, backupPassword, "keep_all 1h", "keep_daily 2", "keep_weekly 0", "keep_monthly 0")
@@ -477,7 +481,9 @@ func TestBackupsExpireOnlyByAge(t *testing.T) {
 
 // A large synchronous volume costs next to nothing to back up again, and takes writes throughout a backup.
 func TestBackupOfALargeVolume(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -548,7 +554,8 @@ func TestBackupOfALargeVolume(t *testing.T) {
 }
 
 func TestInterruptedRestoreStartsNothing(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	f := startBackups(t, 1)
 	f.deploy("volume data /data every=1h freeze=1m")
 	f.configure(f.destination, backupPassword)
@@ -571,6 +578,7 @@ func TestInterruptedRestoreStartsNothing(t *testing.T) {
 
 func TestRestoreRefusesABackupThatLacksAVolume(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	f := startBackups(t, 1)
 	f.deploy("volume data /data every=1h")
 	f.configure(f.destination, backupPassword, "every 24h")
@@ -589,7 +597,8 @@ func TestRestoreRefusesABackupThatLacksAVolume(t *testing.T) {
 }
 
 func TestRestoreNeedsASignature(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	f := startBackups(t, 1)
 	signed := &trustFixture{&f.volumeFixture, t.TempDir()}
 	signed.as("admin")

@@ -56,6 +56,7 @@ func (f *backupFixture) failRestore(restore *command, argument string) {
 func TestTheHostsFinishADownloadWithoutTheOperator(t *testing.T) {
 	testenv.Full(t)
 	signChanges(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -135,6 +136,7 @@ func TestARestoreResumesOnAnotherOwner(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
 	signChanges(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -168,6 +170,7 @@ func TestARestoreResumesOnAnotherOwner(t *testing.T) {
 
 func TestAnAbortStopsTheDownloadAndNoWorkloadSeesItsData(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -195,6 +198,7 @@ func TestAnAbortStopsTheDownloadAndNoWorkloadSeesItsData(t *testing.T) {
 func TestOneFileComesBackFromABackup(t *testing.T) {
 	testenv.Full(t)
 	signChanges(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -237,6 +241,7 @@ func TestOneFileComesBackFromABackup(t *testing.T) {
 
 func TestAnOldOwnerMakesNoBackupAfterAPromotion(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -14,6 +14,7 @@ import (
 func TestCommandsSeeWhatOtherCellsHaveDone(t *testing.T) {
 	testenv.Gate(t)
 	signChanges(t)
+	// Not parallel: it sets a variable for the daemons.
 	t.Setenv(launch.GossipDelayVariable, "1500ms")
 
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n"})

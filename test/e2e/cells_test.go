@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -47,15 +46,13 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// clustersAtATime returns how many tests may run in parallel.
+// clustersAtATime returns how many tests may ask for admission at once. The short tiers use only half of the slots, because
+// load uncovers races, and a change must not fail for one that it has not caused.
 func clustersAtATime() int {
-	switch {
-	case !testenv.Has(testenv.NetworkNamespaces):
-		return 1 // all cells share the ports of the loopback interface
-	case testenv.IsFull():
-		return max(4, runtime.NumCPU()) // these tests mostly wait, and the load uncovers races
+	if testenv.IsFull() {
+		return testenv.Slots()
 	}
-	return runtime.NumCPU()
+	return testenv.Slots() / 2
 }
 
 // parallelGiven reports whether the command line sets how many tests run at a time.
@@ -148,6 +145,7 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 		t.Fatal(err)
 	}
 
+	testenv.Admit(t, testenv.Light)
 	if delay := os.Getenv(launch.GossipDelayVariable); delay != "" {
 		t.Logf("gossip leaves %s late", delay)
 	}
@@ -183,6 +181,9 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 	})
 	if f.port, err = c.FreePort(portWish); err != nil {
 		t.Fatal(err)
+	}
+	for _, cell := range c.Cells {
+		cell.ClientEnvironment = append(cell.ClientEnvironment, operatorOf(t)...)
 	}
 	if isSigned(t) {
 		_, err := c.InitTrust(t.Context())

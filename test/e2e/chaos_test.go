@@ -14,9 +14,10 @@ import (
 )
 
 // TestChaos runs the scenarios that are short and tolerate a busy machine. `make chaos` runs all of them.
-// They run apart from the other tests, whose disk writes can delay an fsync beyond Raft's election timeout.
+// Not parallel: the disk writes of other tests can delay an fsync beyond Raft's election timeout.
 // Covers: F134, F157.
 func TestChaos(t *testing.T) {
+	testenv.Gate(t)
 	if testing.Short() {
 		t.Skip("starts real cells: not with -short")
 	}
@@ -37,6 +38,7 @@ func TestChaos(t *testing.T) {
 			}
 
 			t.Parallel()
+			testenv.Admit(t, testenv.Light)
 			scenarios, err := chaos.Select(name)
 			if err != nil {
 				t.Fatal(err)
@@ -51,13 +53,15 @@ func TestChaos(t *testing.T) {
 }
 
 func TestLabCommands(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	binaries, err := programs()
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	testenv.Admit(t, testenv.Light)
 
 	// t.TempDir is not accessible to the daemons' users.
 	directory, err := os.MkdirTemp("", "lab")

@@ -114,7 +114,7 @@ func TestPartitionsKeepDNSRecordsSteady(t *testing.T) {
 
 // Neither of two cells has a majority, so they use the zone to tell a partition from a death.
 func TestOneOfTwoCellsWithdrawsOnlyADeadOne(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	c := startCloud(t, 2, needsKnot)
 	c.startKnot()
 	c.publishEdges(dnsTTL)
@@ -277,7 +277,7 @@ func TestFloatingAddressFollowsItsHook(t *testing.T) {
 // An owner that is cut off may take the address back, since it could be the last one alive. If it then dies, the others
 // have heard nothing of either event.
 func TestFloatingAddressLeavesAHostThatDiesUnnoticed(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	p := startCloud(t, 3, nil).startProvider()
 	p.release(1, floatingRoute)
 	victim := p.Except(p.serving(p.Cells...))[0]
@@ -295,7 +295,7 @@ func TestFloatingAddressLeavesAHostThatDiesUnnoticed(t *testing.T) {
 }
 
 func TestEvenSplitDoesNotAlternateAFloatingAddress(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	p := startCloud(t, 2, nil).startProvider()
 	p.release(1, floatingRoute)
 	p.serving(p.Cells...)

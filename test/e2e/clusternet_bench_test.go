@@ -48,7 +48,8 @@ ip netns exec box1 ` + iperfClient + `10.0.2.2`
 
 // TestBenchmarkClusterNetwork prints the results of "make bench-net".
 func TestBenchmarkClusterNetwork(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-net")
+	testenv.Admit(t, testenv.Exclusive)
 	tools := t.TempDir()
 	n := startNetworked(t, cluster.Options{}, nil)
 	n.check(testenv.Build(tools, "golang.zx2c4.com/wireguard"))
@@ -128,7 +129,8 @@ func (n networked) deadBackendTime(client box) (last time.Duration) {
 // TestBenchmarkResolver measures lookups from one container. Like getaddrinfo, each opens a socket and asks for both
 // address families.
 func TestBenchmarkResolver(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-net")
+	testenv.Admit(t, testenv.Exclusive)
 	const threads, duration = 8, 5 * time.Second
 	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
 	n.deploy(n.idle("spread db", 0))

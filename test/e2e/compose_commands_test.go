@@ -34,7 +34,7 @@ volumes: {data: {}, uploads: {}}
 `
 
 func TestCommandLinesOfPublishedInstructions(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	t.Parallel()
 	f := startWithBox(t, tickingProject)
 	f.write("extra.yaml", "services: {web: {environment: {EXTRA: 1}}}")

@@ -19,7 +19,7 @@ import (
 func TestSameAsDocker(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.BlockDevices) // a project is given /dev/fuse
-	t.Parallel()
+	// Not parallel: its subtests are, and would wait behind other tests while its cluster runs.
 	hostPaths := differential.HostPaths(t)
 	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
 	for name, image := range differential.Images(t) {
@@ -72,7 +72,7 @@ services:
 
 // A worker that exits in order to be restarted is no crash loop, and an unhealthy service is left running.
 func TestComposeRestartsLikeDocker(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	t.Parallel()
 	f := startThreeHosts(t)
 	f.write("compose.yaml", fmt.Sprintf(enduringProject, f.n.in("idle:1")))
@@ -139,7 +139,7 @@ func TestComposeFilesStayWithTheirService(t *testing.T) {
 }
 
 func TestComposeFilesAfterAPowerCutAndAFullDisk(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
 	n.reportOnFailure("shop")
@@ -192,7 +192,7 @@ services:
 `
 
 func TestStartAndRestartRunAMigrationAgain(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
 	n.reportOnFailure("shop")
@@ -208,7 +208,7 @@ func TestStartAndRestartRunAMigrationAgain(t *testing.T) {
 }
 
 func TestEditsKeepAServiceWithItsImageVolume(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
 	n.registry.Push(t, "volume:1", differential.Images(t)["volume"])
@@ -232,7 +232,7 @@ func TestEditsKeepAServiceWithItsImageVolume(t *testing.T) {
 }
 
 func TestLargeServiceFailsOver(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	t.Parallel()
 	f := startThreeHosts(t)
 	f.n.reportOnFailure("shop")
@@ -270,8 +270,9 @@ services:
 
 // bpfd cannot exempt containers from Docker's policy in these cases, so all cells must name a remedy that works.
 func TestDockerPolicyThatNeedsTheOperator(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	needFirewalls(t)
+	t.Parallel()
 	for name, shell := range map[string]string{
 		"ufw":    "",
 		"legacy": `iptables() { iptables-legacy "$@"; }; ip6tables() { ip6tables-legacy "$@"; }; `,

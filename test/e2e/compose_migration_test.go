@@ -30,7 +30,7 @@ volumes: {db: {}, uploads: {}, plugins: {}}
 
 // TestMigrationGuide runs the commands of the guide on a cell on which dockerd was started, and keeps running.
 func TestMigrationGuide(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "test-docker")
 	dockerd.Needs(t)
 	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
 	f := remoteFixture{n.signedOperator(""), n}

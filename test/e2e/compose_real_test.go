@@ -15,7 +15,9 @@ import (
 // TestRealApplications uses each project of testdata/applications through its own interface, redeploys it, and powers off
 // the host that has its data. A project's client.sh defines the shell functions write and verify.
 func TestRealApplications(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	type images = map[string]func(testing.TB) v1.Image
 
 	for name, images := range map[string]images{

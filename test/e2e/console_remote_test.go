@@ -11,6 +11,7 @@ import (
 
 // The console runs on the operator's machine, so each restore has to be signed there and to reach the hosts over SSH.
 func TestConsoleRestoresOverSSH(t *testing.T) {
+	t.Parallel()
 	s := startSmallShop(t, 2, "root@host1", "One copy, no backup")
 	s.show("colloid cells add --packages v1 root@host2")
 	s.setUpBackups()

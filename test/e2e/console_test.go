@@ -42,6 +42,7 @@ func startConsoleFixture(t *testing.T) consoleFixture {
 // The test is not parallel, because Chromium's CPU use would disturb the others.
 func TestConsoleInBrowser(t *testing.T) {
 	testenv.Gate(t)
+	testenv.Admit(t, testenv.Heavy)
 	c := startConsoleFixture(t)
 	url, metrics := c.serve("console"), c.serve("cluster", "metrics")
 

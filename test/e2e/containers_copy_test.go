@@ -14,7 +14,8 @@ import (
 // A copy into a full or read-only container fails with the path and cause, and preserves existing files.
 // Covers: F137.
 func TestCopyIntoContainersThatAreFull(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	line := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + line })
 	c.push("web:1", "one", nil)

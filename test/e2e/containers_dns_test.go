@@ -98,6 +98,7 @@ func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 // Covers: F158.
 func TestContainersResolveNames(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	upstream := resolverOfHost(t)
 	line := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + line })

@@ -68,6 +68,7 @@ func TestHostileImagesAreRefused(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Security)
 	signChanges(t)
+	t.Parallel()
 	c := startContainers(t, nil)
 	cell := c.Cells[0]
 	for name, hostile := range hostileLayers(t) {

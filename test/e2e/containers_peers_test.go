@@ -105,6 +105,7 @@ func (c *containers) logs(pattern string) (count int) {
 // Covers: F76.
 func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 1))

@@ -20,6 +20,7 @@ import (
 func TestCopyStaysInTheInstance(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Security)
+	t.Parallel()
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec spread.hel*\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))

@@ -39,6 +39,7 @@ func runDemo(t *testing.T, wrapper ...string) string {
 		t.Fatal(err)
 	}
 
+	testenv.Admit(t, testenv.Heavy)
 	words := append(wrapper, filepath.Join(binaries, "colloid-lab"), "demo")
 	output, err := exec.Command(words[0], words[1:]...).CombinedOutput()
 	t.Logf("%s", output)
@@ -90,7 +91,6 @@ func TestDemoFallsBackToItsTour(t *testing.T) {
 		{"without FUSE", "synchronous volumes need", after("mount --bind -o nodev /dev/fuse /dev/fuse")},
 		{"without packages", "PostgreSQL is missing", after("mount -t tmpfs tmpfs /usr/lib/postgresql; " +
 			"mount --bind /bin/false /usr/bin/apt-get; mount --bind /bin/false /usr/bin/dpkg-query")},
-		{"with a broken database", "the bakery could not start", after("mount --bind /bin/false /usr/lib/postgresql/*/bin/initdb")},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			output := runDemo(t, c.wrapper...)
@@ -103,8 +103,16 @@ func TestDemoFallsBackToItsTour(t *testing.T) {
 	}
 }
 
+func TestDemoFailsIfTheBakeryCannotStart(t *testing.T) {
+	testenv.Full(t)
+	output := runDemo(t, "unshare", "--mount", "sh", "-ec", `mount --bind /bin/false /usr/lib/postgresql/*/bin/initdb; ! "$@"`, "sh")
+	if !strings.Contains(output, "start the bakery") || strings.Contains(output, "simpler tour") {
+		t.Error("the demo has hidden a failure")
+	}
+}
+
 func TestDemoRehearsesAUsersProject(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers, testenv.BlockDevices)
 	directory, registry := t.TempDir(), startDockerRegistry(t)
 	for repository, image := range map[string]v1.Image{"gitea": debimage.Gitea(t), "postgres": debimage.PostgreSQL(t)} {

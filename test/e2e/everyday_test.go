@@ -84,6 +84,7 @@ const okModule = "\x00asm\x01\x00\x00\x00" +
 // One example of each block kind, with local addresses.
 func TestSpecificationExamplesRun(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	n := startNetworked(t, cluster.Options{
 		Cells: 5, Helpers: []string{"gwd"}, PolicyLines: "port_min 80\nwasm { url any; capabilities kv_read,metrics }",
 	}, nil)

@@ -35,8 +35,11 @@ func TestDeploysAndFailoversLeaveNothingBehind(t *testing.T) {
 }
 
 func TestSoakOfAThousandDeploys(t *testing.T) {
-	testenv.Soak(t)
-	const workloads, rounds = 10, 100
+	testenv.Full(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
+	const workloads = 10
+	rounds := testenv.Size(12, 100)
 	d := startDeploying(t, workloads)
 	var before map[string]int64
 

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
@@ -89,6 +90,7 @@ func startHostsIn(t *testing.T, count int, layout cluster.Layout) hostsFixture {
 		t.Fatal(err)
 	}
 
+	testenv.Admit(t, testenv.Heavy)
 	options := cluster.HostsOptions{Name: "colloid-e2e", Hosts: count, Layout: layout, Binaries: binaries}
 	hosts, err := cluster.StartHosts(t.Context(), options)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 // The other tests on hosts prove nothing unless their faults are real.
 func TestHostsBehaveLikeMachines(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	f := startHosts(t, 1)
 	h := f.host(1)
 	const bootID = "cat /proc/sys/kernel/random/boot_id"

@@ -18,7 +18,8 @@ import (
 // TestBenchmarkIdleCell prints the CPU use of a cell that runs three idle containers, in a cluster of three with the
 // cluster network. It is part of "make bench-scale".
 func TestBenchmarkIdleCell(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-scale")
+	testenv.Admit(t, testenv.Exclusive)
 	const settle, period = 15 * time.Second, 30 * time.Second
 
 	options := cluster.Options{Helpers: []string{"gwd"}}

@@ -181,6 +181,7 @@ func (s *journalSite) reboot(owner, _ *cluster.Cell) {
 
 func TestVisitorsWaitForASlowContainer(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -259,6 +260,8 @@ func TestReadinessAndHealthFollowTheRoutes(t *testing.T) {
 
 func TestBrowserRecoversFromTheErrorPage(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	b := startBrowser(t)
 	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html")

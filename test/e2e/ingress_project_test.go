@@ -35,6 +35,7 @@ func (s *journalSite) shopFile(r shopRelease) string {
 
 func TestVisitorsWaitForTheDatabase(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -65,6 +66,7 @@ func TestVisitorsWaitForTheDatabase(t *testing.T) {
 
 func TestASiteIsJudgedByItsAnswers(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -154,6 +154,7 @@ spread huge {
 func TestThreeUsersAtTheSocket(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	t.Parallel()
 	const readers, writers, user = 61001, 61002, 61000
 	groups := filepath.Join(t.TempDir(), "group")
 	text := fmt.Sprintf("root:x:0:\ncolloid:x:%d:\ncolloid-admin:x:%d:\n", readers, writers)

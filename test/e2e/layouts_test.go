@@ -59,6 +59,7 @@ volumes:
 func TestLayouts(t *testing.T) {
 	testenv.Full(t)
 	needProvisioning(t)
+	t.Parallel()
 	for _, layout := range cluster.LayoutNames() {
 		t.Run(layout, func(t *testing.T) {
 			if layout == "lan" || layout == "home" {
@@ -101,7 +102,8 @@ volumes:
 
 // TestQueriesWithinAProject logs the median time that an application needs for 50 read queries, on one host and in three cities.
 func TestQueriesWithinAProject(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-net")
+	testenv.Admit(t, testenv.Exclusive)
 	needProvisioning(t)
 	const bench = `cd /tmp; yes "SELECT relname FROM pg_class WHERE oid = 1259;" | head -n 50 >script
 		pgbench -h db -n -f script -t 101 -l >/dev/null; cut -d" " -f3 pgbench_log.* | sort -n | sed -n 51p`

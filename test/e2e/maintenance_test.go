@@ -71,6 +71,7 @@ func (m maintained) owner(order string) *cluster.Host {
 }
 
 func TestRedisKeepsItsLastWritesThroughAShutdownOfAllHosts(t *testing.T) {
+	t.Parallel()
 	m := startMaintained(t, 3)
 	owner := m.owner("first")
 
@@ -94,6 +95,7 @@ func TestRedisKeepsItsLastWritesThroughAShutdownOfAllHosts(t *testing.T) {
 }
 
 func TestCellsReboot(t *testing.T) {
+	t.Parallel()
 	m := startMaintained(t, 3)
 	m.write("pinned/compose.yaml", `services:
   radio:
@@ -147,6 +149,7 @@ build() {
 build 1; dpkg --install edited.deb; echo mine >/etc/edited; build 2`
 
 func TestCellsRebootIsDisturbed(t *testing.T) {
+	t.Parallel()
 	m := startMaintained(t, 3)
 	m.awaitOnAll("colloid volumes | grep ' sync  *ok '")
 
@@ -169,6 +172,7 @@ func TestCellsRebootIsDisturbed(t *testing.T) {
 }
 
 func TestACloneOfAHostChangesNothing(t *testing.T) {
+	t.Parallel()
 	m := startMaintained(t, 4)
 	owner, clone := m.owner("first"), m.host(4)
 	original := m.hosts.Except(owner)[0]
@@ -201,6 +205,7 @@ func TestACloneOfAHostChangesNothing(t *testing.T) {
 
 // The steps are those of docs/reference/volumes.md.
 func TestAllHostsAreRestoredFromImages(t *testing.T) {
+	t.Parallel()
 	m := startMaintained(t, 3)
 	m.owner("first")
 	m.shell("colloid exec shop-redis -- redis-cli save")

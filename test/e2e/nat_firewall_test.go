@@ -16,6 +16,7 @@ import (
 func TestIPv6BehindFirewalls(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 5, Version6: true, Firewalled: []int{3, 4}})
 	begin := time.Now()
 

@@ -16,8 +16,9 @@ import (
 // receives writes and serves logs and exec (STREAM-3).
 // Covers: F36.
 func TestIdleBehindSymmetricNAT(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	t.Parallel()
 	const port = 18080
 	line := operatorKey(t, "nadia")
 	f := startWith(t, cluster.Options{Routers: cluster.Behind(cluster.Symmetric, 4), Denied: []int{0, 1, 2},
@@ -94,6 +95,7 @@ func TestIdleBehindSymmetricNAT(t *testing.T) {
 func TestOutputPassesARelay(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	t.Parallel()
 	line := operatorKey(t, "nadia")
 	f := startWith(t, cluster.Options{
 		Routers:     []cluster.Router{cluster.NoRouter, cluster.Symmetric, cluster.Symmetric},

@@ -15,7 +15,8 @@ import (
 // Covers: F32, F35.
 func TestTwoCellsShareOneNATPort(t *testing.T) {
 	testenv.Needs(t, testenv.Containers)
-	testenv.Soak(t)
+	testenv.Full(t)
+	// Not parallel: it sets a variable for the daemons.
 	t.Setenv("COLLOID_DEBUG", "1")
 	f := startWith(t, cluster.Options{Apart: true, Routers: []cluster.Router{cluster.NoRouter, cluster.NoRouter, cluster.NoRouter,
 		cluster.Symmetric, cluster.PortRestricted, cluster.NoHairpin, cluster.NoHairpin}})

@@ -162,8 +162,9 @@ var natRouters = []cluster.Router{cluster.NoRouter, cluster.NoRouter,
 // recover after their NATs rebind or fail.
 // Covers: F31, F33, F35, F36.
 func TestEveryPairOfNATs(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	// Not parallel: it sets a variable for the daemons.
 	t.Setenv("COLLOID_DEBUG", "1")
 	f := startWith(t, cluster.Options{Routers: natRouters})
 	var seen matrix

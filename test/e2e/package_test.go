@@ -34,6 +34,7 @@ type packaged struct {
 // TestPackageLifeCycle follows three hosts from the installation to the purge.
 func TestPackageLifeCycle(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	p := startPackaged(t)
 	p.step("deploy", p.deploySite)
 	p.step("the files of volumed", p.confineVolumed)

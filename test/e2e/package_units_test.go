@@ -9,7 +9,8 @@ import (
 
 // TestPackageRunsOptionalDaemons checks that each daemon that is off by default works in the sandbox of its unit.
 func TestPackageRunsOptionalDaemons(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	p := startPackaged(t)
 	p.step("mask a helper", p.maskHelper)
 	p.step("ingress", p.enableIngress)

@@ -14,7 +14,8 @@ import (
 )
 
 func TestPackageKeepsVolumesAvailable(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	p := startPackaged(t)
 	p.step("fail a snapshot volume over", p.failOverShop)
 	p.step("deploy a synchronous volume", p.deployLedger)

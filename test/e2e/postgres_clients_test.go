@@ -78,6 +78,7 @@ func TestPostgreSQLReleasesTheLocksOfADeadHost(t *testing.T) {
 
 func TestPostgreSQLSurvivesAClosedTerminal(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 1, PolicyLines: "exec *\n" + operatorKey(t, "anna")}, nil)
 	bystander := n.openSession(n.startPostgreSQL(), "127.0.0.1")
 

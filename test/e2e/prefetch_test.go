@@ -11,9 +11,10 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
-	"golang.org/x/sys/unix"
 )
 
 // failoverCandidate waits for a cell to report that it is a workload's failover candidate, in the given state.
@@ -155,6 +156,7 @@ func (f *fixture) startCost(cell *cluster.Cell, key string) time.Duration {
 
 func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
 	testenv.Full(t)
+	testenv.Admit(t, testenv.Heavy)
 
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := start(t, 3)

@@ -12,6 +12,7 @@ import (
 
 func TestAProjectEndsUpOnOneHostThatCanRunIt(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

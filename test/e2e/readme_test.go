@@ -65,6 +65,7 @@ func TestProcessGuideWorks(t *testing.T) {
 // nginx stands in for Gitea, which TestApplicationsUnderFaults runs. There is no CA, so the route uses plain HTTP.
 func TestReadmeExampleWorks(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -170,7 +170,8 @@ func TestTwoOperatorsDeployAndRollBack(t *testing.T) {
 }
 
 func TestReleasesDuringFaults(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	s := startSite(t, 3)
 	a, b, c := s.Cells[0], s.Cells[1], s.Cells[2]
 	s.load("admin", a, "one")
@@ -254,7 +255,8 @@ func TestRestoreBringsBackTheServingReleaseAndItsImage(t *testing.T) {
 }
 
 func TestPushedImagesAreRepaired(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	s := startSite(t, 4)
 	first, last := s.Cells[0], s.Cells[3]
 	s.load("admin", first, "one")
@@ -269,7 +271,8 @@ func TestPushedImagesAreRepaired(t *testing.T) {
 }
 
 func TestStalledTransferOfAPushedImageResumes(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	s := startSite(t, 2)
 	source, target := s.Cells[0], s.Cells[1]
 	s.load("admin", source, "one", noiseFile(12<<20))
@@ -290,7 +293,7 @@ func TestStalledTransferOfAPushedImageResumes(t *testing.T) {
 }
 
 func TestBuiltProjectOutlivesItsHostsAndItsSource(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "test-docker")
 	needRestic(t)
 	docker := dockerd.Start(t)
 	t.Setenv("PATH", docker.Bin+":"+os.Getenv("PATH"))
@@ -339,7 +342,8 @@ func TestBuiltProjectOutlivesItsHostsAndItsSource(t *testing.T) {
 }
 
 func TestUnchangedApplyContactsNoRegistry(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	s := startSite(t, 3)
 	var text strings.Builder
 	for i := range 10 {
@@ -363,6 +367,7 @@ func TestUnchangedApplyContactsNoRegistry(t *testing.T) {
 // The test is not parallel, because Chromium's CPU use would disturb the others.
 func TestReleasesInBrowser(t *testing.T) {
 	testenv.Full(t)
+	testenv.Admit(t, testenv.Heavy)
 	tab := startBrowser(t)
 	s := startSite(t, 1, "consoled")
 	cell := s.Cells[0]
@@ -382,7 +387,7 @@ func TestReleasesInBrowser(t *testing.T) {
 	s.check(os.MkdirAll(directory, 0o700))
 	s.check(os.WriteFile(filepath.Join(directory, hour.Format("2006-01-02T15")), samples, 0o600))
 
-	t.Setenv("COLLOID_OPERATOR_KEY", filepath.Join(s.homes, "ci.key"))
+	useKey(cell, filepath.Join(s.homes, "ci.key"))
 	url, err := cell.Serve("console")
 	s.check(err)
 	tab.do(chromedp.Navigate(url))
@@ -409,8 +414,9 @@ func TestReleasesInBrowser(t *testing.T) {
 }
 
 func TestAHalfFailedReleaseIsRetriedAndNotRestored(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	needRestic(t)
+	t.Parallel()
 	s := startSite(t, 1, "backup")
 	cell, destination := s.Cells[0], backupDirectory(t)
 	with := func(secret, others string) []string {
@@ -438,8 +444,9 @@ func TestAHalfFailedReleaseIsRetriedAndNotRestored(t *testing.T) {
 }
 
 func TestRestoreBringsBackALoadedModule(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	needRestic(t)
+	t.Parallel()
 	s := startSite(t, 1, "backup")
 	cell, destination := s.Cells[0], backupDirectory(t)
 	module, err := os.ReadFile(s.Program("hello.wasm"))

@@ -92,7 +92,8 @@ func TestDrainMovesAContainerWithItsVolume(t *testing.T) {
 // TestBenchmarkContainerFailover measures the time from a power cut until a client gets an answer from a Compose service
 // with default settings. Each round has a new cluster, because flap damping would distort the later ones.
 func TestBenchmarkContainerFailover(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-cluster")
+	testenv.Admit(t, testenv.Exclusive)
 	const rounds = 7
 	const settle = 12 * time.Second // for the probation, and for the failover candidate's prefetch
 

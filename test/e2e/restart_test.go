@@ -9,9 +9,10 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
-	"golang.org/x/sys/unix"
 )
 
 // instances lists the processes of hello in the whole cluster as "CELL PID", sorted.
@@ -135,6 +136,7 @@ func TestRandomDeathsOfDaemons(t *testing.T) {
 // Covers: F134.
 func TestPanicsAreCrashes(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	f := start(t, 2)
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(2, "restart always"))

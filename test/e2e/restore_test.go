@@ -20,13 +20,14 @@ import (
 	"testing"
 	"time"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
-	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
 // shopFixture runs two counters in a project, one on each kind of volume.
@@ -261,6 +262,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
 	signChanges(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -351,9 +353,10 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 
 // After each write and each request of a rollback, the command is killed, and perhaps a host dies. Another cell goes on.
 func TestRestoreSurvivesAFailureAtEachStep(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
 	signChanges(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -481,10 +484,11 @@ func (f shopFixture) containerFile(project, settings string) string {
 }
 
 func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	testenv.Guards(t, testenv.Security)
 	signChanges(t)
 	needSSH(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -525,7 +529,8 @@ func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
 
 // TestCostOfGoingBack logs how long a release, a rollback and a copy take with 1 GiB of data.
 func TestCostOfGoingBack(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-volume")
+	testenv.Admit(t, testenv.Exclusive)
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -551,6 +556,7 @@ func TestCostOfGoingBack(t *testing.T) {
 
 func TestAProjectGoesBackOnFullDisksAndWithItsSecrets(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -38,7 +38,8 @@ func TestPriorityDecidesWhoIsKilledFirst(t *testing.T) {
 // TestBenchmarkManyContainers prints the time from an apply until three cells run 100 containers each, with the cluster
 // network. It is part of "make bench-scale". The cells have the image already.
 func TestBenchmarkManyContainers(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-scale")
+	testenv.Admit(t, testenv.Exclusive)
 	const workloads, replicas = 100, 3
 	n := startNetworked(t, cluster.Options{}, nil)
 

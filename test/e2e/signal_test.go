@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -20,6 +19,7 @@ import (
 func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	t.Parallel()
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec hello\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
@@ -104,7 +104,7 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 	}
 	defer read.Close()
 
-	c := exec.Command(f.Program("colloid"), append([]string{"--socket", from.Socket()}, arguments...)...)
+	c := from.CLI(f.t.Context(), arguments...)
 	c.Stdout, c.Stderr = write, write
 	err = c.Start()
 	write.Close()
@@ -136,6 +136,7 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 func TestFollowersLeaveRoomForCommands(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	t.Parallel()
 	line := operatorKey(t, "anna")
 	const readers, user = 61001, 61003
 

@@ -22,8 +22,10 @@ import (
 
 // The test deploys the project of the guide, with one more route that needs no sign-in.
 func TestSingleSignOnInBrowser(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	directory := t.TempDir()
 	build := exec.Command("go", "-C", "../sso", "build", "-trimpath", "-o", directory, "./provider", "github.com/oauth2-proxy/oauth2-proxy/v7")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")

@@ -144,6 +144,7 @@ func (s *smallShop) pair() (owner, spare *cluster.Host) {
 }
 
 func TestPostgreSQLRunsWhileItsClusterGrowsAndShrinks(t *testing.T) {
+	t.Parallel()
 	s := startSmallShop(t, 3, "root@host1", "One copy, no backup")
 	firstDay := strings.Fields(s.shell("colloid volumes snapshot shop-db 2>/dev/null"))[0]
 	s.eventually("colloid status", "One copy, no backup")
@@ -187,6 +188,7 @@ volumes:
 `
 
 func TestEitherOfTwoHostsDoesEverythingAlone(t *testing.T) {
+	t.Parallel()
 	s := startSmallShop(t, 2, "root@host1 root@host2", "Two copies, manual failover")
 	s.setUpBackups()
 	owner, spare := s.pair()
@@ -245,6 +247,7 @@ func TestEitherOfTwoHostsDoesEverythingAlone(t *testing.T) {
 
 func TestAddingADistantHostNeedsConfirmation(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	f := startHostsIn(t, 3, cluster.Layouts["overseas"])
 	f.expect(1, "colloid init root@host1 root@host3 --packages v1", "will wait for a round trip of", "--yes")
 	if output := f.shell("colloid init root@host1 root@host3 root@host2 --packages v1 --dry-run"); strings.Contains(output, "round trip") {
@@ -276,6 +279,7 @@ func (s *smallShop) rescueAsAdvised() {
 }
 
 func TestOneHostRecoversByItsOwnAdvice(t *testing.T) {
+	t.Parallel()
 	s := startSmallShop(t, 1, "root@host1", "Set up backups")
 	h := s.host(1)
 

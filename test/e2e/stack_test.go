@@ -28,7 +28,9 @@ import (
 
 // TestStack deploys, updates and breaks examples/stack, on hosts with firewalls.
 func TestStack(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -28,6 +28,7 @@ import (
 func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
+	t.Parallel()
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n" + line})
 	first, last := f.Cells[0], f.Cells[2]
@@ -159,7 +160,8 @@ func received(cell *cluster.Cell) (bytes int) {
 // Covers: STREAM-3, F36.
 func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 	testenv.Needs(t, testenv.Containers)
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	const size, deaths = 1 << 30, 6
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Denied: []int{0, 1, 2, 3, 4}, PolicyLines: "exec *\n" + line,

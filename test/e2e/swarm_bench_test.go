@@ -26,7 +26,8 @@ import (
 // three hosts. It is part of "make bench-cluster". Each round has a new cluster, because flap damping would distort the
 // later ones.
 func TestBenchmarkAgainstSwarm(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Suite(t, "bench-cluster")
+	testenv.Admit(t, testenv.Exclusive)
 	dockerd.Needs(t)
 	const rounds = 3
 

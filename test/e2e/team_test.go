@@ -15,11 +15,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/coder/websocket"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
-	"github.com/coder/websocket"
-	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
 // team is a provisioned cluster with several operators, each with a configuration directory and a copy of the cluster
@@ -277,7 +278,7 @@ func (p team) lostLaptop() {
 }
 
 func TestTeamCommandsCanBeRepeated(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	p := startTeam(t, 3)
 	p.step("set up", func() { p.shell("colloid init root@host1; colloid cells add root@host2 root@host3") })
 	p.step("private images", p.privateImages)
@@ -289,7 +290,7 @@ func TestTeamCommandsCanBeRepeated(t *testing.T) {
 }
 
 func TestTeamWithAControlPlane(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	p := startTeam(t, 1)
 	p.shell("colloid init root@host1; cat v1/colloid-controld_*.deb | ssh host1 'cat >controld.deb; dpkg -i controld.deb'")
 	p.shell("colloid cluster policy add controld 'listen :12422'")
@@ -445,7 +446,7 @@ func TestAddingAndRemovingAHostSayWhatTheyExpose(t *testing.T) {
 
 // The fourth host keeps the backups.
 func TestTeamSurvivesTheLossOfHosts(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	p := startTeam(t, 4)
 	p.step("set up", p.setUpWithBackups)
 	p.step("replace a dead host", p.replaceDeadHost)

@@ -18,6 +18,7 @@ services:
 
 func TestPostgreSQLUpgradeGuide(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

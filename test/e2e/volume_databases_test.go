@@ -297,6 +297,7 @@ func (f *databaseFixture) cutPower() {
 // Covers: SAFE-5, F6, F89, F94, F95.
 func TestDatabasesSurviveFaults(t *testing.T) {
 	testenv.Full(t) // not parallel: it saturates the disk, which would stall every fsync of the other tests
+	testenv.Admit(t, testenv.Exclusive)
 	c := startContainersOn(t, nil, func(cl *cluster.Cluster) error {
 		return shellIn(cl.Directory, `for c in cell-1 cell-2 cell-3; do
 			mkdir -p $c/volumed; mkfs.ext4 -q -m 0 -b 4096 $c/disk 600M; mount -o loop $c/disk $c/volumed; done`)

@@ -23,6 +23,7 @@ services:
 
 func TestGuideChangesTheKindOfAVolume(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

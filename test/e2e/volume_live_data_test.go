@@ -40,6 +40,7 @@ func (f crowdedFixture) awaitScript(project, script string) {
 func TestTheSnapshotOfAGoodUpdateGivesWayToItsOwnVolume(t *testing.T) {
 	testenv.Full(t)
 	needRestic(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -71,8 +72,9 @@ func TestTheSnapshotOfAGoodUpdateGivesWayToItsOwnVolume(t *testing.T) {
 }
 
 func TestAServiceReplacesItsDataAcrossReleases(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	needRestic(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -100,6 +102,7 @@ func TestAServiceReplacesItsDataAcrossReleases(t *testing.T) {
 
 func TestASmallVolumeCommitsOnDisksThatOtherFilesHaveFilled(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -128,6 +131,7 @@ func TestASmallVolumeCommitsOnDisksThatOtherFilesHaveFilled(t *testing.T) {
 
 func TestAMigrationThatOutgrowsItsSnapshotFinishes(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -148,6 +152,7 @@ func TestAMigrationThatOutgrowsItsSnapshotFinishes(t *testing.T) {
 // The writes get their credit just before other files take the space, so the disks refuse them. More writes then fill the log.
 func TestASnapshotGivesWayBehindWritesThatTheDisksHaveRefused(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -75,16 +75,18 @@ func (f crowdedFixture) awaitHistory(percentMin, percentMax int) {
 	})
 }
 
-// The test needs free space for three times COLLOID_DISK_MIB and a backup, which is about 42 GiB by default. Below 3 GiB, the
+// The test needs free space for three times COLLOID_DISK_MIB and a backup, which is about 42 GiB in the soak. Below 3 GiB, the
 // fixed costs of a replica leave too little space.
 func TestSafetyNetsWorkWithDataOnMostOfTheDisks(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
 	needRestic(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	if !inPrivateMounts(t) {
 		return
 	}
 
-	diskMiB, err := strconv.Atoi(cmp.Or(os.Getenv("COLLOID_DISK_MIB"), "12288"))
+	diskMiB, err := strconv.Atoi(cmp.Or(os.Getenv("COLLOID_DISK_MIB"), testenv.Size("3072", "12288")))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,6 +133,7 @@ func TestSafetyNetsWorkWithDataOnMostOfTheDisks(t *testing.T) {
 func TestANeighbourTakesOnlyTheSpaceOfUnprotectedSnapshots(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -160,6 +163,7 @@ func TestANeighbourTakesOnlyTheSpaceOfUnprotectedSnapshots(t *testing.T) {
 
 func TestProtectedSnapshotsOnFullDisks(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -195,6 +199,7 @@ func TestProtectedSnapshotsOnFullDisks(t *testing.T) {
 
 func TestAProjectIsRestoredOverAnImportThatCannotBeUndone(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

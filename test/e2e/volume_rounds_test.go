@@ -15,6 +15,7 @@ import (
 // The checker ROUND in cli/restore assumes these rounds.
 func TestBothKindsOfVolumeTakePartInAProjectsRounds(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -418,7 +418,9 @@ func TestDumpIsCompleteAndDrainsLeaveNoBranch(t *testing.T) {
 }
 
 func TestRabbitMQKeepsItsDataWhenItMoves(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	c := startContainers(t, nil)
 	f := &volumeFixture{fixture: c.fixture}
 	c.registry.Push(t, "rabbitmq:1", debimage.RabbitMQ(t))

@@ -112,6 +112,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Data)
 	signChanges(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -197,6 +198,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 
 func TestCopiedDamageDoesNotOutvoteTheIntactReplica(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -227,6 +229,7 @@ func TestCopiedDamageDoesNotOutvoteTheIntactReplica(t *testing.T) {
 // With two cells, the failure of the spare stops nothing, and only an operator lets the spare take over.
 func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -260,6 +263,7 @@ func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 // No cell can open a TCP connection to the third, so its replica depends on the cluster network.
 func TestSyncVolumeBehindNAT(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -38,6 +38,7 @@ func (f *syncCounter) countCommits() (commits int) {
 
 func TestSyncVolumeCommitsKeepTheirRateBesideReaders(t *testing.T) {
 	testenv.Full(t)
+	testenv.Admit(t, testenv.Exclusive) // not parallel: it compares two speeds
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -66,6 +67,7 @@ func TestSyncVolumeCommitsKeepTheirRateBesideReaders(t *testing.T) {
 
 func TestDeletingTheFileWithALostSectorClearsTheAlarm(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -86,6 +88,7 @@ func TestDeletingTheFileWithALostSectorClearsTheAlarm(t *testing.T) {
 
 func TestOnlyLostBlocksOfFilesRefuseARollback(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -135,6 +138,7 @@ func (f *syncCounter) traffic(work func()) int {
 
 func TestSnapshotsAndRollbacksCostOnlyWhatHasChanged(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

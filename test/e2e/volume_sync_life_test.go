@@ -72,6 +72,7 @@ const syncSettings = "replication sync; failover_after 2s; volume data /data siz
 
 func TestSyncVolumeLifeCycle(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -160,7 +161,8 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 
 // Each owner leaves in turn, so the volume moves to a spare cell, loses a replica, and moves between the last two cells.
 func TestSyncVolumeOutlivesItsCells(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

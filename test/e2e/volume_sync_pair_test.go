@@ -12,6 +12,7 @@ import (
 
 func TestTwoHostsSurviveEachOther(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -66,6 +67,7 @@ func TestTwoHostsSurviveEachOther(t *testing.T) {
 
 func TestASiteReturnsWhenItsHostRebootsAlone(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

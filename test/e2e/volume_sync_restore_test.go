@@ -29,6 +29,7 @@ func (f *syncCounter) expectTable(count int) {
 
 func TestSyncVolumeThatIsOverHalfFullIsRestored(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -99,6 +100,7 @@ func (f *syncCounter) fillDiskUpTo(mib int, cells ...*cluster.Cell) {
 // The commands are those of "If every disk is full" in the guide to volumes.
 func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -28,6 +28,7 @@ func deploySyncCounter(t *testing.T, settings string) *syncCounter {
 // failover_after is long, so that the result does not depend on the speed of the machine.
 func TestSyncVolumeSitsOutHiccupsButNotAShutdown(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -92,6 +93,7 @@ func (f *fixture) stopDaemons(cell *cluster.Cell, last ...string) {
 
 func TestSyncVolumeSurvivesBadBitsAndIsExportedOffline(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -136,7 +138,8 @@ func TestSyncVolumeSurvivesBadBitsAndIsExportedOffline(t *testing.T) {
 
 // This is a soak because it depends on the speed of the machine: the default leaves a margin of 3 s.
 func TestSyncVolumeSitsOutSevenSecondsByDefault(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -176,6 +179,7 @@ func TestSyncVolumeSitsOutSevenSecondsByDefault(t *testing.T) {
 // When a frozen host resumes, its workload may run before any of Colloid's processes. Here those never resume.
 func TestWorkloadThatOutrunsItsShimAnswersNoOne(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -208,6 +212,7 @@ func TestWorkloadThatOutrunsItsShimAnswersNoOne(t *testing.T) {
 
 func TestWithoutWriteBackOnlyReadinessFlushes(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

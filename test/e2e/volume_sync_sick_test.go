@@ -56,6 +56,7 @@ func (f *syncCounter) offsetOf(cell *cluster.Cell, text string) (offset int64) {
 
 func TestSyncVolumeSurvivesDiskErrorsOnAllHosts(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -132,6 +133,7 @@ func (f *sickCounter) awaitCuredSectors() {
 
 func TestSyncVolumeIsRescuedFromDamagedReplicas(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -173,6 +175,7 @@ func TestSyncVolumeIsRescuedFromDamagedReplicas(t *testing.T) {
 
 func TestSyncVolumeContinuesFromAReplicaThatWasCatchingUp(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -210,6 +213,7 @@ func TestSyncVolumeContinuesFromAReplicaThatWasCatchingUp(t *testing.T) {
 
 func TestSyncVolumeReturnsFromABackupIfOnlyAFirstCopyIsLeft(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -264,6 +268,7 @@ func (f *syncCounter) keepCommitting() (stop func()) {
 
 func TestSyncVolumeLeavesASlowOwner(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -302,6 +307,7 @@ func (f *volumeFixture) limitUplink(cell *cluster.Cell, rate string) {
 
 func TestSyncVolumeKeepsItsLeaseOnASlowLink(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -335,6 +341,7 @@ func TestSyncVolumeKeepsItsLeaseOnASlowLink(t *testing.T) {
 
 func TestSyncVolumeLeavesASlowFollowerBehind(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -368,6 +375,7 @@ func TestSyncVolumeIsRecoveredOnHostsWithNewAddresses(t *testing.T) { recoverOnR
 // recoverOnRestoredHosts brings all hosts back from images, and so with new machine IDs. The commands are those of the guide.
 func recoverOnRestoredHosts(t *testing.T, haveMoved bool) {
 	testenv.Full(t)
+	t.Parallel()
 	if _, err := os.Stat("/etc/machine-id"); err != nil {
 		t.Skip(err)
 	}

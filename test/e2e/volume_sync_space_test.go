@@ -45,6 +45,7 @@ func (f *syncCounter) withoutRestart(commands func()) {
 
 func TestSyncVolumeWarnsOfItsQuota(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -81,6 +82,7 @@ func (f *syncCounter) corruptFile(name string) {
 
 func TestSyncVolumeIsCheckedAndRepaired(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -65,8 +65,9 @@ func testInPrivateMounts(t *testing.T, name string) *exec.Cmd {
 		t.Fatal(err)
 	}
 
+	testenv.Admit(t, testenv.Light)
 	command := exec.Command("/proc/self/exe", "-test.run=^"+name+"$", "-test.v")
-	command.Env = append(os.Environ(), privateMountsFlag+"=1", "COLLOID_E2E_PROGRAMS="+directory)
+	command.Env = append(os.Environ(), privateMountsFlag+"=1", testenv.AdmittedVariable+"=1", "COLLOID_E2E_PROGRAMS="+directory)
 	command.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
 	return command
 }
@@ -324,6 +325,7 @@ func (f *syncFixture) survive(number int, fault syncFault) {
 // a random sequence, though not its timing.
 func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 	testenv.Full(t) // not parallel: it saturates the disk, which would stall every fsync of the other tests
+	testenv.Admit(t, testenv.Exclusive)
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -408,6 +410,7 @@ func (f *syncFixture) randomFaults(faults []syncFault, more func(done int) bool)
 // It may also leave replicas or databases that never start again, and then only the followers' disks can show the loss.
 func TestSyncVolumeLosesWritesWithoutFdatasync(t *testing.T) {
 	testenv.Full(t)
+	testenv.Admit(t, testenv.Exclusive) // not parallel: it saturates the disk
 	command := testInPrivateMounts(t, "TestSyncVolumeLosesNoAcknowledgedWrite")
 	command.Env = append(command.Env, withoutSyncFlag+"=1", "COLLOID_SYNC_FAULTS=cut-all cut-all cut-all")
 	output, err := command.CombinedOutput()

@@ -98,6 +98,7 @@ func availableMiB(path string) int64 {
 
 func TestSyncVolumeShowsItsRoomAndGivesSpaceBack(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -139,6 +140,7 @@ func TestSyncVolumeShowsItsRoomAndGivesSpaceBack(t *testing.T) {
 
 func TestNewSyncVolumesAvoidAFullHost(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -156,6 +158,7 @@ func TestNewSyncVolumesAvoidAFullHost(t *testing.T) {
 
 func TestSyncVolumeLeavesAFullHost(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -184,6 +187,7 @@ func TestSyncVolumeLeavesAFullHost(t *testing.T) {
 
 func TestSyncVolumeDeletesFilesWhenSomethingElseFillsAllHosts(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -206,6 +210,7 @@ func TestSyncVolumeDeletesFilesWhenSomethingElseFillsAllHosts(t *testing.T) {
 
 func TestFreeingWhatStatusAsksForEndsTheShortage(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -294,11 +299,8 @@ func TestSyncVolumesFillAllHostsWithAPowerCut(t *testing.T) { fillAllHosts(t, tr
 // fillAllHosts lets three volumes write until the hosts are full. One of them has been promised its space by fallocate, so
 // nothing tells its writer to stop.
 func fillAllHosts(t *testing.T, cutsPower bool) {
-	if cutsPower {
-		testenv.Full(t)
-	} else {
-		testenv.Soak(t) // it waits a minute for space
-	}
+	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -385,7 +387,8 @@ func (f *syncCounter) awaitBlocked(program string, except int) (found int) {
 
 // This workload blocks the volume again after each restart, so that no exec could delete its file.
 func TestAWorkloadThatKeepsFillingItsHostsCanBeStopped(t *testing.T) {
-	testenv.Soak(t) // it waits a minute for space
+	testenv.Full(t) // it waits a minute for space
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -425,7 +428,9 @@ func TestAWorkloadThatKeepsFillingItsHostsCanBeStopped(t *testing.T) {
 const allowsShell = "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"
 
 func TestANewSyncVolumeTakesALargeRestore(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -46,6 +46,7 @@ func (f *syncCounter) awaitFiles(script string) {
 
 func TestUndoLogBeneathExt4(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -98,6 +99,7 @@ func TestUndoLogBeneathExt4(t *testing.T) {
 
 func TestAFailureAtAnyStepOfARollbackLeavesTheOldDataOrTheNew(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -162,6 +164,7 @@ func TestAFailureAtAnyStepOfARollbackLeavesTheOldDataOrTheNew(t *testing.T) {
 
 func TestRestoresWithoutUndoAndOfOneVolume(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -206,6 +209,7 @@ func TestRestoresWithoutUndoAndOfOneVolume(t *testing.T) {
 
 func TestACopyMayHaveTheOtherKindOfVolume(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}

@@ -65,6 +65,7 @@ func (f *syncCounter) commitBesideUpload(mib int) (most int64) {
 
 func TestACommitWaitsForLittleOfAnUpload(t *testing.T) {
 	testenv.Full(t)
+	testenv.Admit(t, testenv.Exclusive) // not parallel: it compares two speeds
 	if settings, _ := filepath.Glob("/sys/class/bdi/*/strict_limit"); len(settings) == 0 {
 		t.Skip("needs Linux 6.2")
 	}

@@ -236,6 +236,7 @@ func TestVolumeCommands(t *testing.T) {
 
 func TestVolumeOfModule(t *testing.T) {
 	testenv.Full(t)
+	testenv.Admit(t, testenv.Heavy)
 
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := &volumeFixture{fixture: start(t, 2)}
@@ -265,10 +266,11 @@ func TestVolumesWithoutRoot(t *testing.T) {
 	}
 	defer self.Close()
 
+	testenv.Admit(t, testenv.Heavy)
 	command := exec.CommandContext(t.Context(), "unshare", "--net", "sh", "-ec", `ip link set lo up
 		copy=$(mktemp); trap 'rm "$copy"' EXIT; cat >"$copy"; chmod 755 "$copy"
-		setpriv --reuid 65534 --regid 65534 --clear-groups "$copy" -test.run '^TestVolume(Failover|OfModule)$'`)
-	command.Stdin, command.Dir, command.Env = self, "/", append(os.Environ(), "COLLOID_E2E_PROGRAMS="+directory)
+		setpriv --reuid 65534 --regid 65534 --clear-groups "$copy" -test.parallel 1 -test.run '^TestVolume(Failover|OfModule)$'`)
+	command.Stdin, command.Dir, command.Env = self, "/", append(os.Environ(), testenv.AdmittedVariable+"=1", "COLLOID_E2E_PROGRAMS="+directory)
 	if output, err := command.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}

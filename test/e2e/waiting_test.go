@@ -31,6 +31,7 @@ func (w trickleWriter) Write(p []byte) (n int, err error) {
 
 func TestWaitShowsWhatItWaitsFor(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	c := startContainers(t, func(string, int) string { return "" })
 	c.push("web:1", "one", nil)
 

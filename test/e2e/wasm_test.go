@@ -125,6 +125,7 @@ func (f *fixture) endRunaways(cell *cluster.Cell) {
 func TestModulesAreInvokedThroughTheCommandLine(t *testing.T) {
 	testenv.Gate(t)
 	signChanges(t)
+	testenv.Admit(t, testenv.Heavy)
 
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := start(t, 3)

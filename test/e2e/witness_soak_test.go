@@ -20,11 +20,13 @@ import (
 
 func TestTwoHostsLoseNoWriteWithOurWitness(t *testing.T) {
 	testenv.Full(t)
+	testenv.Admit(t, testenv.Exclusive) // not parallel: it saturates the disk
 	soakPair(t, func(c *cluster.Cluster) (*cluster.Witness, error) { return c.StartWitness(t.Context()) })
 }
 
 func TestTwoHostsLoseNoWriteWithMinIO(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	testenv.Admit(t, testenv.Exclusive) // not parallel: it saturates the disk
 	minio := debimage.Installed(t, "conda/minio-server/bin/minio")
 	soakPair(t, func(c *cluster.Cluster) (*cluster.Witness, error) { return c.StartBucketWitness(t.Context(), minio) })
 }

@@ -22,6 +22,7 @@ printf 'FROM scratch\nCOPY busybox /\nSTOPSIGNAL SIGKILL\n' >app/Dockerfile`
 
 func TestAnOperatorSetsChangesAndRemovesTheWitness(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	f := startHosts(t, 3)
 	third := f.host(3)
 	f.check(third.InstallWitness(t.Context(), "v1"))

@@ -117,6 +117,7 @@ func TestContainerKeysTakeEffect(t *testing.T) {
 
 func TestProbesExecAndPreviousLogs(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	operator := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + operator })
 	c.push("web:1", "one", func(config *v1.Config) {
@@ -225,6 +226,7 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 func TestLoadedModuleAndExecutableReachOtherCells(t *testing.T) {
 	testenv.Full(t) // not parallel: a worker has only a minute to compile this large module
 	testenv.Needs(t, testenv.Containers)
+	testenv.Admit(t, testenv.Heavy)
 	module := filepath.Join(t.TempDir(), "server.wasm")
 	build := exec.Command("go", "build", "-o", module, "../../examples/wasm-server")
 

@@ -12,24 +12,28 @@ import (
 // TestYear plays a few events of `make year`.
 func TestYear(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 
 	// With this seed, the database's host loses power for long enough to cause a failover.
 	playYear(t, 27, "release", "rollback", "power-cut")
 }
 
 func TestBadMigrationOfRealDatabasesIsUndone(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	playYear(t, 1, "bad-migration")
 }
 
 func TestTeamRestoresAndCopies(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	playYear(t, 1, "interrupted-restore", "restore-to-time", "preview")
 }
 
 // With this seed, one chain is complete and the other lacks a piece.
 func TestLostClusterIsRebuiltFromDifferences(t *testing.T) {
-	testenv.Soak(t)
+	testenv.Full(t)
+	t.Parallel()
 	playYear(t, 1, "lost-cluster", "lost-cluster")
 }
 
@@ -40,6 +44,7 @@ func playYear(t *testing.T, seed uint64, kinds ...string) {
 		t.Fatal(err)
 	}
 
+	testenv.Admit(t, testenv.Heavy)
 	scenario, err := chaos.Year(chaos.YearOptions{
 		Kinds:    kinds,
 		Packages: packages,

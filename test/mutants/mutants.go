@@ -521,7 +521,7 @@ var mutants = []mutant{
 		name:  "trust-dotenv-is-read-unchecked",
 		file:  "cli/compose/discover.go",
 		edits: []edit{{"admit, cli.WithDotEnv,", "cli.WithDotEnv, admit,"}},
-		suite: suite{"cli/workloads", "TestProjectCannotChooseOtherFilesThroughItsVariables"},
+		suite: suite{"cli/workloads/commandtest", "TestProjectCannotChooseOtherFilesThroughItsVariables"},
 	},
 	{
 		name:  "trust-signature-is-not-checked",

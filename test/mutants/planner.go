@@ -1,7 +1,7 @@
 package main
 
 var (
-	guardTable = suite{"cli/deploy", "TestEveryGuardHoldsInEveryCommand"}
+	guardTable = suite{"cli/deploy/commandtest", "TestEveryGuardHoldsInEveryCommand"}
 	agreement  = suite{"cli/plan", "TestHostsMustAgreeOnEffectsButNotOnTexts"}
 )
 
@@ -11,7 +11,7 @@ var plannerMutants = []mutant{
 		name:  "planner-forgets-the-state",
 		file:  "cli/plan/define.go",
 		edits: []edit{{"spec.Inherit(old)", ""}},
-		suite: suite{"cli/deploy", "TestEveryCommandKeepsTheStateOfAWorkload"},
+		suite: suite{"cli/deploy/commandtest", "TestEveryCommandKeepsTheStateOfAWorkload"},
 	},
 	{
 		name:  "planner-spares-restores-every-guard",

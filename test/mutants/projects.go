@@ -36,7 +36,7 @@ var projectMutants = []mutant{
 		name:  "project-wait-ignores-probes",
 		file:  "cli/deploy/wait_answers.go",
 		edits: []edit{{"route.Probe.State == api.ProbeOK", "true"}},
-		suite: suite{"cli/workloads", "TestWaitNeedsAProbeThatSucceeds"},
+		suite: suite{"cli/workloads/commandtest", "TestWaitNeedsAProbeThatSucceeds"},
 	},
 	{
 		name:  "project-failing-site-raises-no-alarm",
@@ -54,13 +54,13 @@ var projectMutants = []mutant{
 		name:  "project-wait-hides-a-failing-job",
 		file:  "cli/deploy/wait_progress.go",
 		edits: []edit{{"return !r.first.IsZero()", "return false"}},
-		suite: suite{"cli/workloads", "TestWaitSaysWhatItWaitsFor"},
+		suite: suite{"cli/workloads/commandtest", "TestWaitSaysWhatItWaitsFor"},
 	},
 	{
 		name:  "project-wait-hides-the-deadline",
 		file:  "cli/deploy/wait_progress.go",
 		edits: []edit{{"len(left) == 0", "true"}},
-		suite: suite{"cli/workloads", "TestWaitSaysWhatItWaitsFor"},
+		suite: suite{"cli/workloads/commandtest", "TestWaitSaysWhatItWaitsFor"},
 	},
 	{
 		name:  "project-failing-job-is-ok",

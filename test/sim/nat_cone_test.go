@@ -14,7 +14,7 @@ import (
 // the first peer that sees its new address.
 // Covers: F31, F36.
 func TestPublicConeComesBackAfterRebinding(t *testing.T) {
-	testenv.Soak(t)
+	testenv.AfterGate(t)
 	t.Parallel()
 	for _, kind := range []NATKind{FullCone, OneToOne} {
 		slowest, slowestBack, public := time.Duration(0), time.Duration(0), 0

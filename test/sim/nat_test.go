@@ -464,7 +464,7 @@ func TestNothingIsReadableThroughRelays(t *testing.T) {
 // Recovery from rebinding is equally fast in a large cluster.
 // Covers: F36.
 func TestRebindingAmongMany(t *testing.T) {
-	testenv.Soak(t)
+	testenv.AfterGate(t)
 	t.Parallel()
 	slowest := time.Duration(0)
 	for _, seed := range seeds(2) {

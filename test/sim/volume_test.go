@@ -267,9 +267,9 @@ func TestVolumeOwnershipUnderFaults(t *testing.T) {
 }
 
 func TestVolumeOwnershipSoak(t *testing.T) {
-	testenv.Soak(t)
+	testenv.AfterGate(t)
 	t.Parallel()
-	testVolumeFaults(t, 100, 400)
+	testVolumeFaults(t, 100, testenv.Size[uint64](5, 400))
 }
 
 func TestVolumePartitionByPolicy(t *testing.T) {

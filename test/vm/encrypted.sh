@@ -1,4 +1,4 @@
-# The steps of test/vm/stock that follow docs/guides/encryption.md on host1. Run them with `make vm-encrypted`.
+# The steps of test/vm/stock that follow docs/guides/encryption.md on host1. Run them with `make vm SUITE=encrypted`.
 
 passphrase='open the disk'
 volume_marker=marker-in-the-volume

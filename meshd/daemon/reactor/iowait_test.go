@@ -40,7 +40,7 @@ func enterOwnCgroup(t *testing.T) string {
 }
 
 func TestSleepIsNotCountedAsIOWait(t *testing.T) {
-	testenv.Soak(t) // the gate allows no skip, and cannot install a kernel with pressure stall information
+	testenv.AfterGate(t) // the gate allows no skip, and cannot install a kernel with pressure stall information
 	group := enterOwnCgroup(t)
 	waited := func() (microseconds time.Duration) {
 		text, _ := os.ReadFile(filepath.Join(group, "io.pressure"))

@@ -46,7 +46,7 @@ func newPair(t *testing.T, l *Link, port uint16) *Pair {
 	return p
 }
 
-// bench prints a result in the format of make bench.
+// bench prints a result in the format of make bench-core.
 func bench(name string, t Transfer) { fmt.Printf("BENCH %s %.2f\n", name, t.Rate()) }
 
 // busyShare is the CPU utilization above which a transfer may be CPU-bound. It is low because cells are single-threaded

@@ -69,9 +69,9 @@ func TestPairsOfEvents(t *testing.T) {
 }
 
 func TestTriplesOfEvents(t *testing.T) {
-	testenv.Soak(t)
+	testenv.AfterGate(t)
 	for _, layout := range Layouts() {
-		search(t, layout, Triples(layout, *roundFlag, 5000/len(layouts)))
+		search(t, layout, Triples(layout, *roundFlag, testenv.Size(100, 5000)/len(layouts)))
 	}
 }
 

@@ -1,0 +1,321 @@
+package commandtest
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trusttest"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/test/clitest"
+)
+
+// The commands that can bring about a change. See scenario.stage for what each needs first.
+const (
+	apply    = "apply -f FILE"
+	dryRun   = "apply -f FILE --dry-run"
+	fromFile = "resolve shop-db --from-file FILE"
+	take     = "resolve shop-db --take 2"
+	rollback = "rollback shop 1"
+	withData = "rollback shop 1 --with-data"
+	restore  = "restore shop"
+	dataFrom = "apply -f FILE --data-from live"
+	run      = "run -f FILE shop-db"
+)
+
+// A scenario is a change that one guard has to notice.
+type scenario struct {
+	code          plan.Code
+	level         plan.Level
+	says          string
+	before, after string // files
+	prepare       func(*laptop)
+
+	through []string // the commands that must notice it
+	spares  []string // those that must not
+}
+
+func db(settings string) string { return block("stateful shop-db", "volume data /data; "+settings) }
+
+func scenarios() []scenario {
+	updates := []string{apply, dryRun, fromFile, take, rollback}
+	allUpdates := append(slices.Clone(updates), withData)
+	creations := []string{apply, dryRun, rollback, restore, dataFrom}
+	forced := []string{apply + " --force", fromFile + " --force", take + " --force", rollback + " --force", withData}
+
+	const route, vip, port = "ingress a.example port=80", "vip 10.0.0.1:80", "port 8080:80 mode=host"
+	const guarded, lost = route + " forward_auth=sso:80/", "mount /srv/a /a host=lost read_only=true"
+	const mounted = "volumes: ['data:/data']"
+	web := func(settings string) string { return block("spread shop-web", settings) }
+	neighbour := block("stateful shop-web", "group shop-db; volume data /data; "+port)
+	publisher := block("spread blog-web", "port 8080:80")
+
+	hasCache := func(l *laptop) { l.Runnerd.Volumes = []string{"/cache"} }
+	adjust := func(change func(*api.Status)) func(*laptop) { return func(l *laptop) { l.Adjust = change } }
+	hasNetwork := adjust(func(s *api.Status) { s.ClusterNetwork = new(api.ClusterNetwork) })
+
+	const refuse, ask, note = plan.LevelRefuse, plan.LevelAsk, plan.LevelNote
+	return []scenario{
+		{
+			code: plan.CodeMountChanged, level: refuse, says: "no longer be mounted at /data",
+			before: db(""), after: block("stateful shop-db", "volume data /dat"), through: updates, spares: forced,
+		},
+		{
+			code: plan.CodeDataHidden, level: refuse, says: "would not have the data", prepare: hasCache,
+			before: service("db", mounted), after: service("db", "volumes: ['data:/data', /cache]"), through: []string{apply, fromFile, take, rollback},
+		},
+		{
+			code: plan.CodeHostChanged, level: refuse, says: "would stay behind on host1",
+			before: db("mount /srv/a /a host=host1"), after: db("mount /srv/a /a host=host2"), through: updates, spares: forced,
+		},
+		{
+			code: plan.CodeFileReplaced, level: refuse, says: "would become a directory",
+			before: db("file /conf from literal a"), after: db("volume conf /conf from=conf"), through: []string{apply, fromFile},
+		},
+		{
+			code: plan.CodeVIPTarget, level: refuse, says: "targets port 81",
+			before: db("port 80"), after: db("port 80; " + vip + " target=81"), through: updates, spares: forced,
+		},
+		{
+			code: plan.CodeAuthService, level: refuse, says: "forward_auth names sso",
+			before: db(""), after: db(guarded), through: updates, spares: forced,
+		},
+		{
+			code: plan.CodeAuthService, level: refuse, says: "forward_auth names sso",
+			after: db(guarded), through: []string{dataFrom}, spares: []string{restore},
+		},
+		{
+			code: plan.CodeDataLeft, level: refuse, says: "may move the service to another host", prepare: hasCache,
+			before: service("db", ""), after: service("db", mounted), through: []string{apply, fromFile, rollback}, spares: forced[:2],
+		},
+		{
+			code: plan.CodeUnreadGroup, level: refuse, says: "may be in an unused group",
+			prepare: adjust(func(s *api.Status) {
+				s.Volumes = []api.VolumeStatus{{Name: "shop-old-0", Replication: api.ReplicationSync, Replicas: []api.VolumeReplica{{}}}}
+			}),
+			after: service("db", mounted), through: []string{apply, run}, spares: forced[:1],
+		},
+		{
+			code: plan.CodeSecondWriter, level: refuse, says: "a second copy",
+			before: db(""), after: db(""), through: []string{run}, spares: []string{run + " true"},
+		},
+		{
+			code: plan.CodeOrphanWrites, level: refuse, says: "writes to a volume that a new service mounts",
+			before:  service("old", mounted),
+			after:   service("db", mounted) + "  tool: {image: '" + registry + "/a:1', depends_on: [db]}",
+			through: []string{apply, apply + " --force", rollback, "run -f FILE tool"}, spares: []string{apply + " --remove-orphans", withData},
+		},
+		{
+			code: plan.CodeImportInUse, level: refuse, says: "still writes to /srv/a",
+			before: db("mount /srv/a /a host=host1"), after: db("volume a /a import=/srv/a"), through: []string{apply, fromFile},
+		},
+		{
+			code: plan.CodeUnknownHost, level: refuse, says: "0 hosts are named lost",
+			before: db(""), after: db(lost), through: updates, spares: []string{withData},
+		},
+		{
+			code: plan.CodeUnknownHost, level: refuse, says: "0 hosts are named lost",
+			after: db(lost), through: []string{dataFrom}, spares: []string{restore},
+		},
+		{code: plan.CodeRouteTaken, level: refuse, says: "is also claimed by", after: web(route) + db(route), through: creations},
+		{code: plan.CodeVIPTaken, level: refuse, says: "is already claimed by", after: web(vip) + db(vip), through: creations},
+		{code: plan.CodeGroupPort, level: refuse, says: "share volumes", after: neighbour + db(port), through: creations},
+		{
+			code: plan.CodeGroupPort, level: refuse, says: "share volumes",
+			before: neighbour + db(""), after: neighbour + db(port), through: slices.Concat(updates, forced),
+		},
+		{
+			code: plan.CodePortTaken, level: refuse, says: "claimed by blog-web", prepare: hasNetwork,
+			before: publisher, after: db(port), through: creations,
+		},
+		{
+			code: plan.CodePortTaken, level: refuse, says: "claimed by blog-web", prepare: hasNetwork,
+			before: publisher + db(""), after: db(port), through: allUpdates,
+		},
+		{
+			code: plan.CodeOtherProject, level: refuse, says: "exists outside this project",
+			before: "spread shop-db { image " + registry + "/a:1 }", after: service("db", ""), through: []string{apply, fromFile, rollback},
+		},
+		{
+			code: plan.CodeWouldWait, level: refuse, says: "would wait for shop-web",
+			prepare: adjust(func(s *api.Status) {
+				for i := range s.Workloads {
+					s.Workloads[i].Stopped = true
+					s.Workloads[i].Instances = nil
+				}
+			}),
+			before: web("") + block("spread shop-db", "depends_on shop-web"), after: block("spread shop-db", "depends_on shop-web; replicas 2"),
+			through: []string{apply, "scale shop-db=2", "restart shop-db"}, spares: []string{"stop shop-db", "restart shop"},
+		},
+		{
+			code: plan.CodeUnsigned, level: refuse, says: "no valid signature for its current version",
+			before: db(""), after: db("env V 2"), spares: []string{apply + " --pull", "delete shop-db"},
+			through: []string{rollback, withData, "scale shop-db=0", "stop shop", "restart shop"},
+		},
+		{
+			code: plan.CodeRestoring, level: refuse, says: "shop is being restored",
+			before: db(""), after: db("env V 2"), spares: []string{"delete shop-db --force"},
+			through: []string{apply, fromFile, rollback, withData, "scale shop-db=1", "stop shop", "start shop", "restart shop", "delete shop-db"},
+		},
+		{
+			code: plan.CodeFailoverLost, level: ask, says: "no longer fail over",
+			before: db("replication sync"), after: db("replication sync; replication_factor 1"), through: allUpdates,
+		},
+		{
+			code: plan.CodeSourceNetwork, level: ask, says: "shares the network live",
+			after: db("network live"), through: []string{dataFrom}, spares: []string{apply},
+		},
+		{
+			code: plan.CodeVolumeRemoved, level: note, says: "no longer mounts the volume",
+			before: service("db", mounted), after: service("db", ""), through: []string{apply, fromFile, rollback},
+		},
+		{
+			code: plan.CodeUnfinishedUpdate, level: note, says: "is unfinished",
+			prepare: adjust(func(s *api.Status) {
+				for i := range s.Workloads {
+					s.Workloads[i].Good = false
+					s.Workloads[i].Digest = "new"
+				}
+			}),
+			before: db(""), after: db("replicas 0"), through: []string{apply, "stop shop", "scale shop-db=0"},
+		},
+		{
+			code: plan.CodeRenameGap, level: note, says: "removed services stop at once",
+			before: service("old", ""), after: service("db", ""), through: []string{apply + " --remove-orphans", rollback + " --remove-orphans"},
+		},
+		{
+			code: plan.CodeSharedName, level: note, says: "both answer to db",
+			before: block("spread blog-db", "alias db") + db(""), after: db("alias db"), through: allUpdates,
+		},
+		{
+			code: plan.CodeRouteOpened, level: note, says: "no longer be guarded by allow=",
+			before: db(route + " allow=192.0.2.0/24"), after: db(route), through: allUpdates,
+		},
+		{code: plan.CodePublicPort, level: note, says: "opens 8080:80", before: db(""), after: db(port), through: allUpdates},
+		{code: plan.CodePublicPort, level: note, says: "opens 8080:80", after: db(port), through: []string{restore, dataFrom + " --dry-run"}},
+		{
+			code: plan.CodeDatabase, level: note, says: "pg_isready",
+			after: web(route) + db("docker_compatible true"), through: []string{apply, rollback},
+		},
+	}
+}
+
+func TestEveryGuardHoldsInEveryCommand(t *testing.T) {
+	for _, code := range plan.Guards() {
+		if !slices.ContainsFunc(scenarios(), func(s scenario) bool { return s.code == code }) {
+			t.Errorf("the guard %s has no scenario", code)
+		}
+	}
+
+	for _, s := range scenarios() {
+		t.Run(string(s.code), func(t *testing.T) {
+			revisions, before := s.revisions(t), s.deployBefore(t)
+			for _, command := range slices.Concat(s.through, s.spares) {
+				l := s.newLaptop(t)
+				l.State = before.Clone()
+				s.stage(l, command, revisions)
+				s.check(l, command)
+			}
+		})
+	}
+}
+
+func (s scenario) check(l *laptop, command string) {
+	r := l.run(command, s.after)
+	isNoticed := strings.Contains(r.Output+r.Errors, s.says)
+	asks := strings.Contains(r.Errors, "Continue?")
+	goesOn := l.Writes > 0 || asks || r.Exit == exit.OK
+
+	switch {
+	case slices.Contains(s.spares, command):
+		if isNoticed || !goesOn {
+			l.t.Errorf("%s is not spared: %+v", command, r)
+		}
+	case !isNoticed:
+		l.t.Errorf("%s does not say %q: %+v", command, s.says, r)
+	case goesOn == (s.level == plan.LevelRefuse):
+		l.t.Errorf("%s goes on: %t; %+v", command, goesOn, r)
+	case s.level == plan.LevelAsk && command != dryRun && (!asks || l.Writes > 0):
+		l.t.Errorf("%s does not ask: %+v", command, r)
+	}
+}
+
+func (s scenario) newLaptop(t *testing.T) *laptop {
+	l := newLaptop(t)
+	if s.prepare != nil {
+		s.prepare(l)
+	}
+	return l
+}
+
+// revisions returns the specs of the second file, although apply may refuse them.
+func (s scenario) revisions(t *testing.T) (revisions []api.Revision) {
+	l := s.newLaptop(t)
+	if isCompose(s.after) {
+		l.must(apply+" --force", s.after)
+		return l.Releases[0].Revisions
+	}
+
+	for line := range strings.Lines(s.after) {
+		key, value := l.Encode(line)
+		revisions = append(revisions, api.Revision{Key: key, Spec: value, Statement: trusttest.Sign(l.Store, "admin", key, value).Encode()})
+	}
+	return revisions
+}
+
+func (s scenario) deployBefore(t *testing.T) clitest.State {
+	l := s.newLaptop(t)
+	l.must(apply, s.before)
+
+	const key = "stateful.shop-db"
+	switch s.code {
+	case plan.CodeUnsigned:
+		l.Store.Heads[key] = []*trust.Statement{trusttest.Sign(l.Store, "stranger", key, l.Store.Heads[key][0].Value)}
+	case plan.CodeRestoring:
+		spec := l.Held(key)
+		l.Drop(key)
+		l.holdChanged(key, spec, func(spec *workload.Spec) {
+			spec.RestoreID = 1
+			spec.Restore.Phase = workload.RestoreReplacing
+		})
+	}
+	return l.State
+}
+
+// stage arranges for a command to lead to the revisions.
+func (s scenario) stage(l *laptop, command string, revisions []api.Revision) {
+	is := func(base string) bool { return strings.HasPrefix(command, base) }
+	switch {
+	case is(fromFile):
+		keys := l.WorkloadKeys()
+		l.tear(keys[slices.IndexFunc(keys, func(key string) bool { return client.NameOf(key) == "shop-db" })])
+
+	case is(take):
+		chosen := revisions[len(revisions)-1]
+		first := l.Entries(chosen.Key).Entries[0].Value
+		l.Drop(chosen.Key)
+		l.HoldValue(chosen.Key, first)
+		l.HoldValue(chosen.Key, chosen.Spec)
+
+	case is(rollback):
+		l.Hold(block("spread shop-extra", "")) // so that the project exists
+		l.Releases = []api.Release{{Project: "shop", Number: 1, ID: "1", Revisions: revisions}}
+		l.Volumed = func(string, *volumepb.Request) []*volumepb.Summary {
+			return []*volumepb.Summary{{Id: []byte{1}, Time: 1, Used: true, Label: &volumepb.Label{Release: 1}}}
+		}
+
+	case is(restore):
+		for _, r := range revisions {
+			l.Backup = append(l.Backup, api.BackupDefinition{Key: r.Key, Spec: r.Spec})
+		}
+
+	case is(dataFrom):
+		l.Hold(block("stateful live-db", "volume data /data; network live"))
+	}
+}

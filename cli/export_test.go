@@ -1,4 +1,0 @@
-package cli
-
-// Synonyms lets the external tests check each suggestion.
-var Synonyms = synonyms

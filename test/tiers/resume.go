@@ -1,0 +1,81 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"colloid.net/test/tiers/report"
+)
+
+// resume runs the tests of a tier that have not yet passed on this commit. With uncommitted changes, it runs all.
+func (t toolchain) resume(tier string) (report.Result, error) {
+	commit := cleanCommit()
+	if commit == "" {
+		return t.testAll(tier, tier, nil)
+	}
+
+	name := tier + "-" + commit
+	if delay := os.Getenv("COLLOID_TEST_GOSSIP_DELAY"); delay != "" {
+		name += "-" + delay
+	}
+
+	record, _ := os.ReadFile(t.recordPath(name)) // the first run has none
+	earlier, err := report.Summarize(bytes.NewReader(record), io.Discard, isStrict())
+	if err != nil {
+		return report.Result{}, err
+	}
+
+	packages, tests := finished(earlier)
+	if len(record) > 0 {
+		fmt.Printf("Resuming after %d packages and %d end-to-end tests. To start again, delete %s.\n",
+			len(packages), len(tests), t.recordPath(name))
+	}
+
+	t.appends = true
+	t.packages = slices.DeleteFunc(t.packages, func(p string) bool { return slices.Contains(packages, p) })
+	result, err := t.testAll(name, tier, tests)
+
+	for _, test := range earlier.Failed {
+		switch {
+		case earlier.Guards[test] != "":
+			err = errors.Join(err, fmt.Errorf("%s guards %s, and has failed on this commit", test.Name, earlier.Guards[test]))
+		case !slices.Contains(result.Failed, test):
+			fmt.Printf("FLAKY %s failed earlier on this commit: find the cause\n", test.Name)
+		}
+	}
+	return result, err
+}
+
+// finished returns the packages and the end-to-end tests that need not run again. A skipped test runs again, because the
+// machine may now have what it lacked.
+func finished(earlier report.Result) (packages, tests []string) {
+	for _, p := range earlier.PassedPackages {
+		hasSkips := slices.ContainsFunc(earlier.Skipped, func(t report.Test) bool { return t.Package == p })
+		if p != endToEnd && !hasSkips {
+			packages = append(packages, p)
+		}
+	}
+
+	_, tests = split(earlier.Passed, func(t report.Test) bool { return t.Package == endToEnd && !slices.Contains(earlier.Skipped, t) })
+	return packages, tests
+}
+
+// cleanCommit returns the commit that is checked out, or "" if there is none or the files differ from it.
+func cleanCommit() string {
+	changes, err := exec.Command("git", "status", "--porcelain").Output()
+	if err != nil || len(changes) > 0 {
+		return ""
+	}
+
+	commit, err := exec.Command("git", "rev-parse", "--short=12", "HEAD").Output()
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSpace(string(commit))
+}
