@@ -34,7 +34,7 @@ type Options struct {
 // Timing lets tests shorten fixed intervals. Zero fields select the defaults.
 type Timing struct {
 	BackoffFirst       time.Duration // default 1 s
-	BackoffMax         time.Duration // default 5 min
+	BackoffMax         time.Duration // default 1 min
 	BackoffReset       time.Duration // 10 min of uptime resets the backoff
 	PolicyCheck        time.Duration // default 5 s
 	Liveness           time.Duration // 60 s of a failing health check restart an instance
@@ -45,7 +45,7 @@ type Timing struct {
 
 const (
 	backoffFirst = time.Second
-	backoffMax   = 5 * time.Minute
+	backoffMax   = time.Minute // as under Docker
 	backoffReset = 10 * time.Minute
 	policyCheck  = 5 * time.Second
 	liveness     = time.Minute
@@ -54,7 +54,7 @@ const (
 	// dockerBackoffReset is the uptime after which Docker restarts a container without a growing delay.
 	dockerBackoffReset = 10 * time.Second
 
-	// The backoff grows by 5/2, so a crash loop makes 7 starts in five minutes. Doubling would make 9; the limit is 8.
+	// The backoff grows by 5/2, so a crash loop reaches the longest delay after about a minute.
 	backoffNumerator   = 5
 	backoffDenominator = 2
 

@@ -128,7 +128,7 @@ func (h *host) later(i *instance, d time.Duration, state reconcile.State, do fun
 }
 
 // backoffMax limits the restart backoff, which grows by a factor of 2.5.
-const backoffMax = 5 * time.Minute
+const backoffMax = time.Minute
 
 // attempt starts the process. pause is the backoff that follows its exit.
 func (h *host) attempt(i *instance, pause time.Duration) {

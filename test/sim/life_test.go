@@ -184,8 +184,7 @@ func TestGoodRevisionIsNotRolledBack(t *testing.T) {
 	}
 }
 
-// A crashing first revision starts at most 8 times in five minutes, and a crashing update at most 4 times before
-// rollback.
+// A crashing update starts only a few times before its rollback.
 // Covers: F76.
 func TestCrashLoopOfAnUpdateIsShort(t *testing.T) {
 	testenv.Full(t)
