@@ -3,6 +3,7 @@ package volumes
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"time"
 
 	"colloid.net/cli/client"
@@ -54,7 +55,14 @@ func (c *Client) borrow() (release func(), err error) {
 
 // isReady reports whether the owner can replace the volume's data.
 func (c *Client) isReady() bool {
-	return c.Serving || c.State == api.VolumeDamaged || (c.joinsTransfer && c.isTransferring())
+	return c.Serving || c.State == api.VolumeDamaged || (c.joinsTransfer && c.isTransferring()) || (c.needsNoSpace && c.isOutOfSpace())
+}
+
+// isOutOfSpace reports whether full disks may keep the owner from mounting the volume.
+func (c *Client) isOutOfSpace() bool {
+	return slices.ContainsFunc(c.status.Alarms, func(a api.Alarm) bool {
+		return a.Volume == c.Name && a.Code == api.AlarmVolumeCannotGrow && a.Severity == api.Critical
+	})
 }
 
 // whileMounted calls work. A synchronous volume is mounted for that time, even if its workloads are stopped.

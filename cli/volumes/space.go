@@ -111,6 +111,8 @@ func (c *Client) RemoveSnapshots(prefixes []string, o RemoveSnapshotsOptions) er
 	if err := c.confirmDeletion(o.Yes, output.Counted(len(prefixes), "snapshot")); err != nil {
 		return err
 	}
+
+	c.needsNoSpace = true
 	return c.whileMounted(func() error { return c.deleteSnapshots(prefixes) })
 }
 

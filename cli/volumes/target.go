@@ -98,6 +98,7 @@ func (e *DamagedError) Error() string {
 func (t Target) with(ctx context.Context, s *client.Session, from Source, work func(*Client) error) error {
 	c := clientOf(ctx, s, api.VolumeStreamOwn, t.Name, t.Timeout)
 	c.joinsTransfer = true
+	c.needsNoSpace = t.NoUndo && from.Snapshot != "" && from.Volume == t.Name
 	if from.Snapshot != "" && from.Volume != t.Name {
 		c.stream += "." + from.Volume
 	}

@@ -129,6 +129,7 @@ func (c *Client) Restore(prefix string, o RestoreOptions) error {
 	}
 
 	c.only = o.Only
+	c.needsNoSpace = o.NoUndo
 	c.acceptsDamage = o.AcceptDamage
 	return c.whileMounted(func() error { return c.restore(s) })
 }

@@ -38,6 +38,7 @@ type Client struct {
 	needed        uint64 // the most disk space that a prepared restore takes on each host, in bytes
 	acceptsDamage bool   // a restore may fill the lost blocks of its snapshot with zeros
 	joinsTransfer bool   // the volume need not be mounted if its owner is filling it from a backup
+	needsNoSpace  bool   // the volume need not be mounted if its disks are full
 	isDelegate    bool   // the operator's CLI has started this one, and signs for it
 }
 

@@ -1530,7 +1530,8 @@ type History struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	SizeMib          uint32                 `protobuf:"varint,1,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`                            // their disk space in each replica
 	ProtectedMib     uint32                 `protobuf:"varint,2,opt,name=protected_mib,json=protectedMib,proto3" json:"protected_mib,omitempty"`             // the part of it that protected snapshots need
-	Largest          uint64                 `protobuf:"fixed64,3,opt,name=largest,proto3" json:"largest,omitempty"`                                          // the protected snapshot that accounts for most of that
+	Largest          uint64                 `protobuf:"fixed64,3,opt,name=largest,proto3" json:"largest,omitempty"`                                          // the protected snapshot that accounts for most of that, if deleting it would help
+	LargestMib       uint32                 `protobuf:"varint,9,opt,name=largest_mib,json=largestMib,proto3" json:"largest_mib,omitempty"`                   // what deleting only that one would free
 	Lost             *uint64                `protobuf:"fixed64,4,opt,name=lost,proto3,oneof" json:"lost,omitempty"`                                          // a protected snapshot that was recently evicted, or 0 if all snapshots were lost to damage
 	DamagedCount     uint32                 `protobuf:"varint,5,opt,name=damaged_count,json=damagedCount,proto3" json:"damaged_count,omitempty"`             // the snapshots that are untrusted or may lack blocks
 	Damaged          uint64                 `protobuf:"fixed64,6,opt,name=damaged,proto3" json:"damaged,omitempty"`                                          // the most valuable of those
@@ -1587,6 +1588,13 @@ func (x *History) GetProtectedMib() uint32 {
 func (x *History) GetLargest() uint64 {
 	if x != nil {
 		return x.Largest
+	}
+	return 0
+}
+
+func (x *History) GetLargestMib() uint32 {
+	if x != nil {
+		return x.LargestMib
 	}
 	return 0
 }
@@ -2213,11 +2221,13 @@ const file_block_proto_rawDesc = "" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x1c\n" +
 	"\tprotected\x18\x03 \x01(\bR\tprotected\x12\x18\n" +
 	"\awitness\x18\x04 \x01(\x06R\awitness\x12-\n" +
-	"\x06denial\x18\x05 \x01(\x0e2\x15.colloid.block.DenialR\x06denial\"\x8a\x02\n" +
+	"\x06denial\x18\x05 \x01(\x0e2\x15.colloid.block.DenialR\x06denial\"\xab\x02\n" +
 	"\aHistory\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\rR\asizeMib\x12#\n" +
 	"\rprotected_mib\x18\x02 \x01(\rR\fprotectedMib\x12\x18\n" +
-	"\alargest\x18\x03 \x01(\x06R\alargest\x12\x17\n" +
+	"\alargest\x18\x03 \x01(\x06R\alargest\x12\x1f\n" +
+	"\vlargest_mib\x18\t \x01(\rR\n" +
+	"largestMib\x12\x17\n" +
 	"\x04lost\x18\x04 \x01(\x06H\x00R\x04lost\x88\x01\x01\x12#\n" +
 	"\rdamaged_count\x18\x05 \x01(\rR\fdamagedCount\x12\x18\n" +
 	"\adamaged\x18\x06 \x01(\x06R\adamaged\x12+\n" +

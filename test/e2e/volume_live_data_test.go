@@ -150,7 +150,7 @@ func TestAMigrationThatOutgrowsItsSnapshotFinishes(t *testing.T) {
 }
 
 // The writes get their credit just before other files take the space, so the disks refuse them. More writes then fill the log.
-func TestASnapshotGivesWayBehindWritesThatTheDisksHaveRefused(t *testing.T) {
+func TestASnapshotOutlastsWritesThatTheDisksHaveRefused(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
@@ -159,16 +159,18 @@ func TestASnapshotGivesWayBehindWritesThatTheDisksHaveRefused(t *testing.T) {
 
 	f := crowdedFixture{startOnDisks(t, cluster.Options{}, "blockd", "500M", "500M", "500M"), 500}
 	f.colloid(0, "release 1", f.applying("db", 1)...)
-	f.in("db", "write table 16; fallocate -l 12M index")
+	f.in("db", "write table 16; fallocate -l 12M index; cksum table >sums")
 	f.colloid(0, "release 2", f.applying("db", 2)...)
 	f.in("db", "write table 12")
 	f.awaitHistory(11, 16)
 	f.served(f.Running(), "ok")
 
-	f.withoutRestart(func() {
-		f.in("db", fmt.Sprintf(`sync -f .; for n in $(seq 0 47); do printf x | dd of=index bs=256k seek=$n conv=notrunc; done
-			for disk in %s/cell-*/blockd; do fallocate -l 1G $disk/filler & done; wait
-			sync index & write table 16; wait`, f.Directory))
-	})
-	f.awaitVolumeAlarm(api.AlarmVolumeSnapshotLost, true)
+	f.in("db", fmt.Sprintf(`sync -f .; for n in $(seq 0 47); do printf x | dd of=index bs=256k seek=$n conv=notrunc; done
+		for disk in %s/cell-*/blockd; do fallocate -l 1G $disk/filler & done; wait
+		sync index & if write table 16; then exit 1; fi; wait`, f.Directory))
+	f.colloid(0, "restored", "rollback", "db", "1", "--with-data", "--no-undo", "--yes")
+
+	f.must(shellIn(f.Directory, "rm cell-*/blockd/filler"))
+	f.awaitScript("db", "cksum table | cmp - sums")
+	f.awaitVolumeAlarm(api.AlarmVolumeSnapshotLost, false)
 }

@@ -183,17 +183,17 @@ func TestProtectedSnapshotsOnFullDisks(t *testing.T) {
 	f.awaitHistory(0, 5)
 	f.awaitReplicasBelow("db", 160)
 
-	// An overwrite cannot be refused, so it costs the snapshot once something else has filled the disks.
+	// Once something else has filled the disks, overwrites wait, and only the operator gives up the snapshot.
 	f.colloid(0, "", "start", "db", "--wait")
-	lost := f.colloid(0, `[0-9a-f]{12}`, "volumes", "snapshot", "db")
+	kept := f.colloid(0, `[0-9a-f]{12}`, "volumes", "snapshot", "db")
 	for _, cell := range f.Cells {
 		f.must(shellIn(cell.Directory, fmt.Sprintf("fallocate -l %dM filler", availableMiB(cell.Directory)-30)))
 	}
 
-	f.in("db", "write table 10")
-	f.awaitOutput(f.owner, "critical: volume db-0: the protected snapshot "+lost, "volumes")
-	f.must(shellIn(f.Directory, "rm cell-*/filler"))
-	f.colloid(0, "", "volumes", "snapshot", "db-0")
+	f.in("db", "if write table 10; then exit 1; fi")
+	f.awaitOutput(f.owner, "colloid volumes rm-snapshot db-0 "+kept, "volumes")
+	f.colloid(0, "deleted", "volumes", "rm-snapshot", "db-0", kept, "--yes")
+	f.awaitScript("db", "dd if=/dev/urandom of=table bs=1M count=50 conv=notrunc,fsync")
 	f.awaitVolumeAlarm(api.AlarmVolumeSnapshotLost, false)
 }
 

@@ -189,10 +189,10 @@ var backupMutants = []mutant{
 		suite: suite{"cli/restore", "TestARebuiltClusterPrefers"},
 	},
 	{
-		name:  "backup-index-is-unbounded",
+		name:  "backup-index-keeps-its-memory",
 		file:  "volumed/blockd/undo/index.go",
-		edits: []edit{{"x.spare < 0 &&", "false &&"}},
-		suite: suite{"volumed/blockd/undo", "TestAnIndexKeepsOnlyAWindow"},
+		edits: []edit{{"l.charge(x, -x.bytes)", ""}},
+		suite: suite{"volumed/blockd/undo", "TestAnIndexIsBuiltOnce"},
 	},
 	{
 		name:  "backup-release-snapshot-never-yields",

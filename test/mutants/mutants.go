@@ -181,7 +181,7 @@ var mutants = []mutant{
 	{
 		name:  "thin-deficit-ignores-root",
 		file:  "volumed/blockd/disk.go",
-		edits: []edit{{"h.forRoot.Store(disk.FreeForRoot)", ""}},
+		edits: []edit{{"h.forRoot.Store(new(disk.FreeForRoot))", ""}},
 		suite: suite{"volumed/blockd", "TestTheDeficitIncludes"},
 	},
 	{

@@ -32,14 +32,26 @@ var spaceMutants = []mutant{
 	{
 		name:  "space-protected-snapshot-gives-way-at-once",
 		file:  "volumed/blockd/retention.go",
-		edits: []edit{{"waited <= protectionTime", "waited < 0"}},
+		edits: []edit{{"|| mayYield(s)", "|| true"}},
 		suite: evictionOrder,
 	},
 	{
 		name:  "space-protected-snapshot-blocks-writes",
 		file:  "volumed/blockd/retention.go",
-		edits: []edit{{" && waited <= protectionTime", ""}},
+		edits: []edit{{" || mayYield(s)", ""}},
 		suite: evictionOrder,
+	},
+	{
+		name:  "space-protected-snapshot-gives-way-to-other-files",
+		file:  "volumed/blockd/janitor.go",
+		edits: []edit{{" && j.causesShortage(s.id)", ""}},
+		suite: suite{"volumed/blockd", "TestAProtectedSnapshotYieldsOnly"},
+	},
+	{
+		name:  "space-reset-finishes-beneath-its-mount",
+		file:  "volumed/blockd/restore.go",
+		edits: []edit{{"intent.Mount == h.mount.id()", "false"}},
+		suite: suite{"volumed/blockd", "TestAReset"},
 	},
 	{
 		name:  "space-backup-base-gives-way-first",

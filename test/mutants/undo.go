@@ -125,13 +125,13 @@ var undoMutants = []mutant{
 	{
 		name:  "undo-latest-record-wins",
 		file:  "volumed/blockd/undo/index.go",
-		edits: []edit{{"if x.saved.has(block) {", "if x.saved.has(block) {\nx.locations[block/bitsPerPage][x.saved[block/bitsPerPage].rank(block)] = at"}},
+		edits: []edit{{"*earliest == noLocation", "true"}},
 		suite: undoPrefixes,
 	},
 	{
 		name:  "undo-index-misses-concurrent-saves",
 		file:  "volumed/blockd/undo/index.go",
-		edits: []edit{{"stored.noteSaved(b.block, b.at)", "_ = b"}},
+		edits: []edit{{"l.noteSaved(x, b.block, b.at)", "_ = b"}},
 		suite: undoPrefixes,
 	},
 	{

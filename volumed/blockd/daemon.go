@@ -62,6 +62,7 @@ type Daemon struct {
 	disk       hostDisk
 	witnesses  *witness.Pool
 	sessions   atomic.Int32 // that are open
+	indexBytes atomic.Int64 // see undo.Config
 	handedOver sync.Once
 
 	mutex   sync.Mutex

@@ -1,6 +1,7 @@
 package blockd
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
 	"os"
@@ -36,7 +37,7 @@ const (
 type hostDisk struct {
 	directory string
 	missing   atomic.Int64           // the bytes that the reserve lacks
-	forRoot   atomic.Int64           // the bytes that the file system keeps for root; 0 until it has shown them all
+	forRoot   atomic.Pointer[int64]  // the bytes that the file system keeps for root; nil until it has shown them all
 	borrower  atomic.Pointer[volume] // nil if the reserve is not lent
 
 	mutex        sync.Mutex // held during I/O
@@ -56,7 +57,8 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 
 	size := diskbudget.Reserve.Of(disk.Total)
 	isShort := h.withoutReserve(disk).Room(diskbudget.Writes)/int64(volumes) < min(size, logSize)
-	h.lend(v, borrow && isShort)
+	canFree := h.getsFreedSpace(disk)
+	h.lend(v, borrow && isShort && canFree)
 
 	kept := h.resizeReserve(disk)
 	h.missing.Store(max(0, size-kept))
@@ -66,7 +68,11 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 	space := replica.DiskSpace{Total: disk.Total, Room: own.Room(diskbudget.History), Reserve: min(size, kept+disk.Free)}
 	space.Room -= space.Room / 128 // for the checksums
 	space.Margin = diskbudget.History.Of(disk.Total) / 2
-	space.Credit = max(0, own.Room(diskbudget.Writes)) + max(0, kept-cushionStart(disk))*7/8
+	space.Credit = max(0, own.Room(diskbudget.Writes))
+	if canFree {
+		space.Credit += max(0, kept-cushionStart(disk)) * 7 / 8
+	}
+
 	space.Rivals = volumes - 1
 	if h.borrower.Load() == v {
 		space.Credit = space.Reserve - space.Reserve/16
@@ -87,13 +93,24 @@ func (h *hostDisk) withoutReserve(disk diskbudget.Disk) diskbudget.Disk {
 
 // room returns the bytes that the volumes may still take. If it is negative, so much must be freed before they get any.
 func (h *hostDisk) room(disk diskbudget.Disk) int64 {
-	// A process of root can go on writing to a full disk. What is freed then first refills root's blocks.
-	if disk.Free > 0 {
-		h.forRoot.Store(disk.FreeForRoot)
-	}
-	takenByRoot := max(0, h.forRoot.Load()-disk.FreeForRoot)
+	return h.withoutReserve(disk).Room(diskbudget.History) - h.takenByRoot(disk)
+}
 
-	return h.withoutReserve(disk).Room(diskbudget.History) - takenByRoot
+// takenByRoot returns the bytes that processes of root have written since the disk became full for others. Whatever is freed first
+// refills root's blocks. If blockd has never seen all of those, it assumes the default of mke2fs.
+func (h *hostDisk) takenByRoot(disk diskbudget.Disk) int64 {
+	if disk.Free > 0 {
+		h.forRoot.Store(new(disk.FreeForRoot))
+	}
+
+	forRoot := cmp.Or(h.forRoot.Load(), new(disk.Total/20))
+	return max(0, *forRoot-disk.FreeForRoot)
+}
+
+// getsFreedSpace reports whether shrinking the reserve would give its space to the replicas. A write that relied on that in vain
+// would stay in the log, and hold up even the deletion of a snapshot.
+func (h *hostDisk) getsFreedSpace(disk diskbudget.Disk) bool {
+	return h.takenByRoot(disk) < extentSize || os.Geteuid() == 0
 }
 
 func (h *hostDisk) lend(v *volume, borrow bool) {

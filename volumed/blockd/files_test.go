@@ -124,12 +124,12 @@ func TestAFullDiskStillGrantsAQuarterOfTheReserve(t *testing.T) {
 }
 
 func TestTheDeficitIncludesTheBlocksThatRootHasTaken(t *testing.T) {
-	const total, forRoot = 100 << 30, 5 << 30
+	const total, forRoot = 100 << 30, 4 << 30
 	var h hostDisk
 	h.room(diskbudget.Disk{Free: 1 << 30, FreeForRoot: forRoot, Total: total})
 
 	full := diskbudget.Disk{FreeForRoot: 2 << 30, Total: total}
-	if got, want := -h.room(full), diskbudget.History.Of(total)+3<<30; got != want {
+	if got, want := -h.room(full), diskbudget.History.Of(total)+2<<30; got != want {
 		t.Errorf("the deficit is %d MiB, want %d", got>>20, want>>20)
 	}
 }

@@ -59,7 +59,7 @@ func (m *mount) driveHistory(state *store.State) bool {
 	if m.history == nil {
 		h := &history{mount: m, garbage: make(chan struct{}, 1), review: make(chan struct{}, 1)}
 		h.ctx, h.cancel = context.WithCancel(context.Background())
-		config := undo.Config{Device: historyDevice{m}, Layout: historyLayout, Rescue: state.Rescued}
+		config := undo.Config{Device: historyDevice{m}, Layout: historyLayout, Rescue: state.Rescued, IndexBytes: &m.volume.daemon.indexBytes}
 		h.workers.Go(func() { h.start(config) })
 		m.history = h
 	}

@@ -23,6 +23,7 @@ type soleOwner struct {
 	t         *testing.T
 	directory string
 	isFull    atomic.Bool
+	taken     atomic.Int64 // the bytes of other files on its disk
 	stop      func()
 	idle      idleSnapshot // for the next start
 }
@@ -46,7 +47,7 @@ func (o *soleOwner) Measure(int64, bool) replica.DiskSpace {
 	if o.isFull.Load() {
 		return replica.DiskSpace{Total: 1 << 30, Credit: -1 << 30}
 	}
-	return replica.DiskSpace{Total: 1 << 30, Room: 1 << 30, Credit: 1 << 30}
+	return replica.DiskSpace{Total: 1 << 30, Room: 1<<30 - o.taken.Load(), Credit: 1 << 30}
 }
 
 // start plays a new process that serves the mount with the given ID.
@@ -273,4 +274,16 @@ func TestARescueWithoutACheckpointFindsTheHistory(t *testing.T) {
 	if Export(o.directory, filepath.Join(t.TempDir(), "export"), id) == nil {
 		t.Error("the export of an untrusted snapshot gives no warning")
 	}
+}
+
+func TestNoFurtherViewOpensWhileIndexesTakeTooMuchMemory(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("a")
+	id := o.take()
+
+	o.volume.daemon.indexBytes.Add(1 << 50)
+	if _, err := o.session().Open(id); err == nil {
+		t.Error("a further view has opened")
+	}
+	mustSucceed(t, o.detach().RollBack(id, withUndo))
 }

@@ -3,7 +3,6 @@ package blockd
 import (
 	"fmt"
 	"log/slog"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -16,7 +15,7 @@ import (
 )
 
 const (
-	// protectionTime is how long writes wait for space before even protected snapshots give way. It is well below noSpaceTimeout.
+	// protectionTime is how long writes wait for space before protected snapshots may give way. It is well below noSpaceTimeout.
 	protectionTime = 20 * time.Second
 	// creditTime is how long the space of a deleted snapshot may take to reach the waiting writes.
 	creditTime = time.Second
@@ -70,9 +69,7 @@ func (h *history) hasOutgrown(s undo.Snapshot) bool {
 	defer v.mutex.Unlock()
 
 	cost, isMeasured := v.usage.alone[s.ID]
-	takenByVolume := data + cost.Total() - cost.Pinned
-	takenByOthers := s.Potential - v.room.Potential
-	return isMeasured && v.room.isKnown && takenByVolume > max(takenByOthers, v.room.negligible())
+	return isMeasured && v.room.isMostlyOwn(data+cost.Total()-cost.Pinned, s)
 }
 
 // conditions is a volume's state at one instant.
@@ -241,19 +238,40 @@ func (j *janitor) refresh(c *conditions) bool {
 
 // yieldToWrites deletes snapshots for writes that have waited for some time.
 func (j *janitor) yieldToWrites(waited time.Duration) {
-	intent := j.log.State().Intent
-	switch {
-	case len(j.garbage) > 0:
+	if len(j.garbage) > 0 {
 		return
-	case j.isFull.Load():
-		waited = math.MaxInt64 // no operator can end this shortage
-	case time.Since(j.collected) < creditTime:
-		waited = 0
-	case intent.IsImport && intent.Target != 0:
-		waited = 0 // the import fails and is rolled back instead
 	}
 
-	j.evict(j.rank().forWaitingWrites(waited))
+	// No operator can end a shortage in the history's own area.
+	if j.isFull.Load() {
+		j.evict(j.rank().forWaitingWrites(func(rankedSnapshot) bool { return true }))
+		return
+	}
+
+	// The writes may not have noticed the last collection yet. An import that can be rolled back fails instead.
+	intent := j.log.State().Intent
+	isUndoable := intent.IsImport && intent.Target != 0
+	isOverdue := waited > protectionTime && time.Since(j.collected) >= creditTime && !isUndoable
+
+	j.evict(j.rank().forWaitingWrites(func(s rankedSnapshot) bool { return isOverdue && j.causesShortage(s.id) }))
+	if len(j.garbage) == 0 {
+		j.refresh(j.conditions()) // the alarm says what the remaining snapshots would free
+	}
+}
+
+// causesShortage reports whether the disks are full because the volume has outgrown a snapshot. If something else has filled them,
+// that would take the snapshot's space too, and the operator would have lost the snapshot for nothing.
+func (j *janitor) causesShortage(id uint64) bool {
+	snapshots := j.log.State().Snapshots
+	i := slices.IndexFunc(snapshots, func(s undo.Snapshot) bool { return s.ID == id })
+	if i < 0 {
+		return false
+	}
+
+	// An older snapshot that stays may need the same blocks.
+	c := j.conditions()
+	freesSpace := i == 0 || c.frees[id] > c.room.negligible()
+	return freesSpace && c.room.isMostlyOwn(j.log.GrowthSince(id), snapshots[i])
 }
 
 func (j *janitor) evict(snapshots ranking) {

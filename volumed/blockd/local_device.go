@@ -38,7 +38,7 @@ func (v *volume) openLocal() (d *localDevice, err error) {
 }
 
 func (d *localDevice) config() undo.Config {
-	return undo.Config{Device: d, Layout: historyLayout, Rescue: d.state.Rescued}
+	return undo.Config{Device: d, Layout: historyLayout, Rescue: d.state.Rescued, IndexBytes: &d.volume.daemon.indexBytes}
 }
 
 // check fails if the device has changed since it was opened. The caller holds the volume's mutex.

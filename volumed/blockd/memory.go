@@ -2,11 +2,14 @@ package blockd
 
 import (
 	"context"
+	"fmt"
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // buffers holds the memory for messages to and from other hosts. A burst of writes makes a buffer grow to megabytes. If
@@ -49,4 +52,18 @@ func returnMemory(ctx context.Context) {
 			returned = allocated
 		}
 	}
+}
+
+// checkIndexMemory fails while the indexes of the snapshots that are being read take a quarter of the host's memory.
+func (d *Daemon) checkIndexMemory() error {
+	var host unix.Sysinfo_t
+	if err := unix.Sysinfo(&host); err != nil {
+		return fmt.Errorf("measure the host's memory: %w", err)
+	}
+
+	if taken := d.indexBytes.Load(); taken >= int64(host.Totalram)*int64(host.Unit)/4 {
+		return fmt.Errorf("the snapshots that are being read already take %d MiB of the host's memory: "+
+			"try again when an export or a backup has ended", taken>>20)
+	}
+	return nil
 }

@@ -87,6 +87,24 @@ func (r restorer) rollBack(target uint64, u holder.Undo) error {
 	})
 }
 
+// reset implements holder.Session.Reset.
+func (r restorer) reset(target uint64, u holder.Undo) error {
+	if err := r.mayRollBack(target, u); err != nil {
+		return err
+	}
+
+	r.rollback.Lock()
+	defer r.rollback.Unlock()
+
+	intent := undo.Intent{Target: target, Mount: r.mount.id(), Result: r.resultOf(u)}
+	if err := r.log.BeginRollback(intent, nil); err != nil {
+		return err
+	}
+
+	r.mount.abort()
+	return nil
+}
+
 func (r restorer) resultOf(u holder.Undo) *undo.Snapshot {
 	if u.Result == nil {
 		return nil
@@ -287,6 +305,13 @@ func (h *history) finishIntent() error {
 	if !intent.IsPending() {
 		return nil
 	}
+
+	// After a reset, the kernel of that mount may still write the blocks that it has cached.
+	if intent.Mount == h.mount.id() {
+		h.mount.abort()
+		return errAborted
+	}
+
 	if err := h.log.FinishRollback(); err != nil {
 		return fmt.Errorf("roll back to snapshot %.6x: %w", volumepb.SnapshotID(intent.Target), err)
 	}

@@ -292,3 +292,21 @@ func TestASharedViewHasItsWritesAndLeavesTheVolumeAlone(t *testing.T) {
 	o.expect(readerOf(s), "abc")
 	o.expect(o.Read, "abc")
 }
+
+func TestAResetNeedsNoSpaceAndFinishesOnlyBeneathANewMount(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("ab")
+	id := o.takeFor(volumepb.ReasonManual)
+	o.fill("xbz")
+	o.isFull.Store(true)
+	mustSucceed(t, o.session().Reset(id, nil))
+
+	// blockd may die before the holder has learnt of the abort.
+	o.restart(1)
+	if err := o.Write(make([]byte, 512), 0); !errors.Is(err, errAborted) {
+		t.Fatalf("a write of the old mount returns %v", err)
+	}
+
+	o.restart(2)
+	o.expect(o.Read, "ab-")
+}

@@ -47,7 +47,7 @@ type rankedSnapshot struct {
 
 	isBudgeted  bool // only its age keeps it
 	isInUse     bool // a reader, a backup destination or a restore needs it
-	isProtected bool // it gives way only to its own volume's writes
+	isProtected bool // it gives way only if its own volume has filled the disks
 	isTarget    bool // of the intent, so it cannot be deleted
 
 	// These are set only for the class Protected; see supersede.
@@ -185,17 +185,19 @@ func (r ranking) inOrderOfEviction() ranking {
 	return order
 }
 
-// forWaitingWrites returns the next snapshots to delete once writes have waited for space for some time.
-func (r ranking) forWaitingWrites(waited time.Duration) ranking {
+// forWaitingWrites returns the next snapshots to delete while writes wait for space. mayYield decides for the protected ones.
+func (r ranking) forWaitingWrites(mayYield func(rankedSnapshot) bool) ranking {
 	order := r.inOrderOfEviction()
 	spare := order.where(func(s rankedSnapshot) bool { return s.isSpare() && !s.isYielding() })
-	switch {
-	case len(spare) > 0:
+	if len(spare) > 0 {
 		return spare[:(len(spare)+1)/2] // one at a time would stall the workload for too long
-	case len(order) == 0, order[0].isProtected && waited <= protectionTime:
+	}
+
+	i := slices.IndexFunc(order, func(s rankedSnapshot) bool { return !s.isProtected || mayYield(s) })
+	if i < 0 {
 		return nil
 	}
-	return order[:1]
+	return order[i : i+1]
 }
 
 // surplus returns the next snapshot to delete from a volume that takes so many bytes, and whose writes do not wait.

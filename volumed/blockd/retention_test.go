@@ -57,8 +57,8 @@ func TestTheOrderOfEviction(t *testing.T) {
 		u.needed.Discarded = 1 << 30
 		return u.surplus(room, 15<<30)
 	}
-	afterWaiting := func(waited time.Duration) func(ranking) ranking {
-		return func(r ranking) ranking { return r.forWaitingWrites(waited) }
+	whileWaiting := func(mayYield bool) func(ranking) ranking {
+		return func(r ranking) ranking { return r.forWaitingWrites(func(rankedSnapshot) bool { return mayYield }) }
 	}
 
 	for name, test := range map[string]struct {
@@ -70,8 +70,8 @@ func TestTheOrderOfEviction(t *testing.T) {
 		"nearly full disks":    {onDisks(15<<30, 1<<30), []uint64{4, 5, 3, 2}},
 		"a large backup base":  {withLargeBase, []uint64{4, 5, 3, 2}},
 		"a negligible history": {onDisks(15<<30, 1<<20), nil},
-		"writes wait":          {afterWaiting(19 * time.Second), []uint64{4, 5, 3, 2}},
-		"writes keep waiting":  {afterWaiting(21 * time.Second), []uint64{4, 5, 3, 2, 1}},
+		"writes wait":          {whileWaiting(false), []uint64{4, 5, 3, 2}},
+		"all are outgrown":     {whileWaiting(true), []uint64{4, 5, 3, 2, 1}},
 	} {
 		var evicted ranking
 		for r := oneOfEach(usualRetention); len(test.choose(r)) > 0; {
@@ -118,7 +118,7 @@ func TestWhatKeepsASnapshotFromExpiring(t *testing.T) {
 	if len(retentionPolicy{}.rankHourly(make([]undo.Snapshot, holder.SnapshotsMax)...).expired()) == 0 {
 		t.Error("a volume with the most snapshots can take no further one")
 	}
-	if got := oneOfEach(retentionPolicy{short, true}).forWaitingWrites(time.Second); len(got) > 0 {
+	if got := oneOfEach(retentionPolicy{short, true}).forWaitingWrites(rankedSnapshot.isSpare); len(got) > 0 {
 		t.Errorf("the snapshots %v give way against host policy", got.ids())
 	}
 }
@@ -167,7 +167,7 @@ func TestProtectedSnapshotsAreNotFreeSpace(t *testing.T) {
 		if got, want := v.holderRoom().Capacity, wholeMiB(v.room.Capacity)-4*extentSize; got != want {
 			t.Errorf("the file system may take %d bytes, want %d", got, want)
 		}
-		if h := v.usage.describe(); h.SizeMib != 2 || h.ProtectedMib != 1 || h.Largest != protected {
+		if h := v.usage.describe(); h.SizeMib != 2 || h.ProtectedMib != 1 || v.usage.protected.Largest != protected {
 			t.Errorf("the status is %v", h)
 		}
 	})
@@ -229,5 +229,36 @@ func TestASupersededSnapshotIsMissedOnlyWithoutABackup(t *testing.T) {
 		if loss := o.history.log.State().Loss; (loss.Snapshot == s.id) == isBackedUp {
 			t.Errorf("backed up: %t; the loss is %+v", isBackedUp, loss)
 		}
+	}
+}
+
+func TestAProtectedSnapshotYieldsOnlyIfItsVolumeHasFilledTheDisk(t *testing.T) {
+	testenv.Full(t)
+	for name, test := range map[string]struct {
+		letters string
+		others  int64
+		waited  time.Duration
+		yields  bool
+	}{
+		"a migration":   {"xxxxxxxx", 0, noSpaceTimeout, true},
+		"a short wait":  {"xxxxxxxx", 0, time.Second, false},
+		"a log file":    {"xxxxxxxx", 100 << 20, noSpaceTimeout, false},
+		"deleted files": {"--------", 0, noSpaceTimeout, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newSoleOwner(t)
+			o.fill("abcdefgh")
+			o.awaitSnapshots(o.takeFor(volumepb.ReasonManual))
+
+			o.fill(test.letters)
+			o.taken.Store(test.others)
+			o.await("the new room", func() bool { return o.volume.room.Potential < 1<<30+50<<20-test.others })
+
+			(&janitor{history: o.history}).yieldToWrites(test.waited)
+			if left := o.list(); (len(left) == 0) != test.yields {
+				t.Errorf("the snapshots %+v are left", left)
+			}
+		})
 	}
 }

@@ -136,6 +136,10 @@ func (s *session) executeAsOwner(call holder.Call, input []byte) (result holder.
 	case holder.MethodRollBack:
 		s.audit(fmt.Sprintf("roll back to snapshot %016x", call.ID), r.mayRollBack(call.ID, call.Undo))
 		err = r.rollBack(call.ID, call.Undo)
+	case holder.MethodReset:
+		call.Undo.Discard = true
+		s.audit(fmt.Sprintf("roll back to snapshot %016x", call.ID), r.mayRollBack(call.ID, call.Undo))
+		err = r.reset(call.ID, call.Undo)
 	case holder.MethodBeginImport:
 		s.audit("replace the data", nil)
 		err = r.beginImport(call.Size, call.Undo)

@@ -33,6 +33,10 @@ type snapshotView struct {
 }
 
 func (v *volume) openSnapshot(id uint64, scratch scratchFile) (*snapshotView, error) {
+	if err := v.daemon.checkIndexMemory(); err != nil {
+		return nil, err
+	}
+
 	view := &snapshotView{volume: v, snapshot: undo.Snapshot{ID: id}, scratch: scratch, written: blocks.Set{}, zeroed: blocks.Set{}}
 	err := view.withReader(func(r *undo.Reader) error {
 		view.snapshot = r.Snapshot()

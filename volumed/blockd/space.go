@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/blockpb"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
 
@@ -40,6 +41,22 @@ type volumeRoom struct {
 // negligible returns the bytes that make no difference to the disks. No snapshot is evicted for so few, so that a large volume does
 // not cost the small ones their history.
 func (r volumeRoom) negligible() int64 { return diskbudget.History.Of(r.DiskSize) / 100 }
+
+// isMostlyOwn reports whether the bytes that the volume has taken since a snapshot are more than all others have taken.
+func (r volumeRoom) isMostlyOwn(takenByVolume int64, since undo.Snapshot) bool {
+	takenByOthers := since.Potential - r.Potential
+	return r.isKnown && takenByVolume > max(takenByOthers, r.negligible())
+}
+
+// isExhausted reports whether the volume has used up the space that is meant for its protected snapshots. The caller holds the mutex.
+func (v *volume) isExhausted() bool {
+	return v.space.Allocated()-v.usage.evictable() > v.room.Exhausted
+}
+
+// isOutOfSpace reports whether writes wait for space, or soon may. The caller holds the mutex.
+func (v *volume) isOutOfSpace() bool {
+	return v.room.isKnown && (v.room.Blocked > 0 || v.isExhausted())
+}
 
 // maintainSpace updates the room, and aborts a mount that has found none.
 func (v *volume) maintainSpace(want *blockpb.Desired, status *replica.Status) {
@@ -75,7 +92,7 @@ func (v *volume) holderRoom() holder.Room {
 	capacity := max(0, v.room.Capacity-protected)
 
 	// ext4 takes the blocks of deleted files for free, even where a snapshot needs them and no trim can tell.
-	isExhausted := allocated-v.usage.evictable() > v.room.Exhausted
+	isExhausted := v.isExhausted()
 	if protected > v.room.negligible() && isExhausted {
 		capacity = 0
 	}
@@ -140,6 +157,7 @@ func (v *volume) describeSpace(s *replica.Status, status *blockpb.Status) {
 	status.History = v.usage.describe()
 	if status.History != nil {
 		status.History.AtRisk = v.usage.atRisk(v.room, allocated)
+		v.suggestDeletion(status.History)
 	}
 	status.Tidying = s.State.Formatted && v.needsTidying()
 

@@ -1,6 +1,7 @@
 package blockd
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -191,9 +192,6 @@ func (u *historyUsage) describe() *blockpb.History {
 	}
 
 	h := &blockpb.History{SizeMib: uint32((u.size + 1<<20 - 1) >> 20), ProtectedMib: uint32(u.protected.Total() >> 20)}
-	if h.ProtectedMib > 0 {
-		h.Largest = u.protected.Largest
-	}
 	if loss := u.state.Loss; loss.Time != 0 && time.Since(time.Unix(0, loss.Time)) < lossAlarmTime {
 		h.Lost = &loss.Snapshot
 	}
@@ -210,6 +208,20 @@ func (u *historyUsage) describe() *blockpb.History {
 		}
 	}
 	return h
+}
+
+// suggestDeletion names the protected snapshot that an operator could delete for space, if that would help. On full disks even an
+// empty snapshot is in the way, because each overwrite has to save a block for it. The caller holds the mutex.
+func (v *volume) suggestDeletion(h *blockpb.History) {
+	const worthMiB = 16
+
+	protected := v.usage.ranking.protected()
+	if len(protected) == 0 || (h.ProtectedMib < worthMiB && !v.isOutOfSpace()) {
+		return
+	}
+
+	h.Largest = cmp.Or(v.usage.protected.Largest, protected[len(protected)-1].id)
+	h.LargestMib = uint32(v.usage.frees[h.Largest] >> 20)
 }
 
 // listingOf describes the volume's snapshots and their space.
@@ -230,6 +242,8 @@ func (v *volume) listingOf(snapshots []undo.Snapshot) holder.Listing {
 	if v.replica == nil {
 		return listing
 	}
+
+	listing.IsOutOfSpace = v.isOutOfSpace()
 
 	// A restore begins an unproven release, so the yielding snapshots may be protected again by the time that it writes.
 	staying := v.space.Allocated() - max(0, v.usage.spare()-v.usage.yielding())

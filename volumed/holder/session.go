@@ -57,6 +57,8 @@ type Listing struct {
 	IsOwner bool
 	// IsIncomplete is set if a rollback or an import has begun and not finished.
 	IsIncomplete bool
+	// IsOutOfSpace is set if the disks are so full that syncing, unmounting or mounting the file system may never finish.
+	IsOutOfSpace bool
 	// Free is the space that the hosts have for new data and for undoing its arrival, in bytes.
 	Free int64
 	// FreeWithoutUndo is the limit that protected snapshots set for new data if the present data is discarded.
@@ -110,6 +112,7 @@ const (
 	MethodVerify      Method = "verify"
 	MethodWaive       Method = "waive"
 	MethodRollBack    Method = "roll back"
+	MethodReset       Method = "reset"
 	MethodBeginImport Method = "import"
 	MethodWrite       Method = "write"
 	MethodZero        Method = "zero"
@@ -347,6 +350,13 @@ func (s *Session) Waive(id uint64) error {
 // RollBack gives a detached device the content of a snapshot. Once it has begun, any owner finishes it.
 func (s *Session) RollBack(id uint64, undo Undo) error {
 	_, err := s.call(Call{Method: MethodRollBack, ID: id, Undo: undo})
+	return err
+}
+
+// Reset begins a rollback that discards the present data, and aborts the mount as a power cut would. The next mount finishes the
+// rollback. Reset needs neither a detached device nor any disk space. For result, see Undo.
+func (s *Session) Reset(id uint64, result *Snapshot) error {
+	_, err := s.call(Call{Method: MethodReset, ID: id, Undo: Undo{Result: result}})
 	return err
 }
 

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -25,6 +26,8 @@ import (
 
 // formatBytes is about the most space that an empty file system takes.
 const formatBytes = 40 << 20
+
+const unfinishedRemedy = "\n  If the restore had begun, the volume's owner finishes it. See `colloid volumes`."
 
 // source is data that a synchronous volume can get.
 type source struct {
@@ -62,6 +65,13 @@ func (g *group) findSource(ctx context.Context, q *volumepb.Request) (source, er
 	}
 
 	own := source{summary: summaryOf(s)}
+	needsFileSystem := s.MayLackBlocks || q.Volume != "" || len(q.Directories) > 0
+	if q.Discard && listing.IsOutOfSpace && !needsFileSystem {
+		own.check = func() error { return g.checkRollback(ctx, q, s.ID) }
+		own.apply = func() error { return g.reset(ctx, q, s) }
+		return own, nil
+	}
+
 	own.check = func() error {
 		if _, err := g.measureIfMounted(ctx); err != nil { // the cached writes need space too
 			return err
@@ -265,7 +275,7 @@ func (g *group) rollBack(ctx context.Context, q *volumepb.Request, id uint64) er
 	undo.Result.Bytes, undo.Result.Files = target.Bytes, target.Files
 
 	if err := d.call(func(s *holder.Session) error { return s.RollBack(id, undo) }); err != nil {
-		return errors.New(err.Error() + "\n  If the restore had begun, the volume's owner finishes it. See `colloid volumes`.")
+		return errors.New(err.Error() + unfinishedRemedy)
 	}
 
 	// A lost block that no file needs may still be one of ext4's bitmaps.
@@ -280,6 +290,42 @@ func (g *group) rollBack(ctx context.Context, q *volumepb.Request, id uint64) er
 
 	d.finish(q)
 	return nil
+}
+
+// reset is like rollBack for disks that are too full to unmount the volume. It discards the present data, and kills the workloads.
+func (g *group) reset(ctx context.Context, q *volumepb.Request, target holder.Snapshot) error {
+	if err := g.checkRollback(ctx, q, target.ID); err != nil {
+		return err
+	}
+
+	result := new(contents).snapshot(purposeOfResult(q))
+	result.Bytes, result.Files = target.Bytes, target.Files
+	g.last = lastCapture{}
+
+	err := g.withSession(ctx, func(s *holder.Session) error { return s.Reset(target.ID, &result) })
+	if err == nil {
+		err = g.awaitRollback(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("%w%s", err, unfinishedRemedy)
+	}
+	return nil
+}
+
+// awaitRollback waits until a new mount on this host has finished a rollback.
+func (g *group) awaitRollback(ctx context.Context) error {
+	for owned := time.Now(); time.Since(owned) < volume.AccessTimeout; time.Sleep(restartWait / 10) {
+		listing, err := g.list(ctx)
+		switch {
+		case err != nil:
+			return err
+		case listing.IsOwner && !listing.IsIncomplete:
+			return nil
+		case listing.IsOwner:
+			owned = time.Now()
+		}
+	}
+	return errors.New("the volume has not been mounted again on this host")
 }
 
 // replace stops the workloads, and lets write give the volume new data, which takes up to needed bytes. write leaves it mounted.

@@ -46,14 +46,13 @@ func snapshotName(number uint64) string { return fmt.Sprintf("%.6x", volumepb.Sn
 
 // protectedHint names the protected snapshots of a volume that is short of space, if deleting them would help. Otherwise it is "".
 func (t triage) protectedHint() string {
-	const worthMiB = 16
-
 	h := t.snapshots()
-	if h.GetProtectedMib() < worthMiB {
+	if h.GetLargest() == 0 {
 		return ""
 	}
-	return fmt.Sprintf("Protected snapshots keep %d MiB of deleted and overwritten data. To delete the largest snapshot, run `%s`.",
-		h.ProtectedMib, cmdline.Format("colloid volumes rm-snapshot %s %s", t.name, snapshotName(h.Largest)))
+	return fmt.Sprintf("Protected snapshots keep %d MiB of old data, and need more space for every change. "+
+		"If you can do without the largest snapshot, free %d MiB with `%s`.",
+		h.ProtectedMib, h.LargestMib, cmdline.Format("colloid volumes rm-snapshot %s %s", t.name, snapshotName(h.Largest)))
 }
 
 // reportSnapshots raises the alarms for endangered, lost and damaged snapshots.

@@ -50,7 +50,7 @@ func (r reporter) reportSpace() {
 	s := r.leaderReport().GetStatus()
 	hint := "Delete files in the volume, or raise its size setting, which adds both space and inodes."
 	if r.reportHosts(s) {
-		hint = cmp.Or(r.triage.protectedHint(), "Delete files in the volume, or free some space on its hosts.")
+		hint = "Free some space on the volume's hosts. " + cmp.Or(r.triage.protectedHint(), "Or delete files in the volume.")
 	}
 
 	percent, resource := s.GetBlocksPercent(), "space is"

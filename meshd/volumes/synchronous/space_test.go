@@ -92,7 +92,8 @@ func TestAlarmsNameTheSnapshotsConcerned(t *testing.T) {
 		{&blockpb.History{Lost: new(uint64(0))}, api.AlarmVolumeSnapshotLost, api.Critical, "all snapshots"},
 		{&blockpb.History{DamagedCount: 2, Damaged: id}, api.AlarmVolumeSnapshotDamaged, api.Warning, name},
 		{&blockpb.History{DamagedCount: 2, Damaged: id, DamagedProtected: true}, api.AlarmVolumeSnapshotDamaged, api.Critical, name},
-		{&blockpb.History{ProtectedMib: 900, Largest: id}, api.AlarmVolumeCannotGrow, api.Critical, "rm-snapshot db-0 " + name},
+		{&blockpb.History{ProtectedMib: 900, Largest: id, LargestMib: 700}, api.AlarmVolumeCannotGrow, api.Critical,
+			"700 MiB with `colloid volumes rm-snapshot db-0 " + name},
 	} {
 		c := newCell(t, 3)
 		c.settle(1)

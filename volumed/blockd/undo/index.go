@@ -1,23 +1,24 @@
 package undo
 
-import "slices"
+import (
+	"slices"
+)
 
-// locationsMax limits the locations in an index. They take 64 MiB, and cover 64 GiB of saved blocks of 4 KiB.
-const locationsMax = 16 << 20
+const (
+	locationSize = 4 // in bytes
+	// noLocation stands in for a record whose header has not been read yet. If that header never is, the record counts as lost.
+	noLocation = ^location(0)
+)
 
-// index finds the earliest record of each block since one epoch. Log.changing guards it.
-//
-// It knows of every block whether it has a record, but the locations only within a window, which shrinks as records are added. A
-// reader that leaves the window builds another index. Reading a whole snapshot in order therefore reads the headers once for
-// each locationsMax records.
+// index finds the earliest record of each block since one epoch. It takes about a thousandth of the size of those records.
+// Log.changing guards it.
 type index struct {
 	saved bitmap // the blocks with a record
 	freed bitmap // the packs that the collector has freed since the index was built
 
-	// The window has length pages of saved, beginning with first. After the last of all pages, it continues with page 0.
-	first, length, pages int64
-	locations            map[int64][]location // by page, in the order of the blocks
-	spare                int                  // how many more locations fit
+	// locations has a list for each page of saved, in the order of the blocks. It is nil while a successor is being built.
+	locations map[int64][]location
+	bytes     int64 // its part of Config.IndexBytes
 
 	isBuilding bool
 	meanwhile  []locatedBlock // saved while the headers are being read
@@ -28,10 +29,8 @@ type locatedBlock struct {
 	at    location
 }
 
-func (x *index) covers(page int64) bool { return (page-x.first+x.pages)%x.pages < x.length }
-
-// noteSaved adds a record, unless the block has an earlier one.
-func (x *index) noteSaved(block int64, at location) {
+// noteSaved adds a record to an index, unless the block has an earlier one.
+func (l *Log) noteSaved(x *index, block int64, at location) {
 	if x.isBuilding {
 		x.meanwhile = append(x.meanwhile, locatedBlock{block, at})
 		return
@@ -41,67 +40,92 @@ func (x *index) noteSaved(block int64, at location) {
 	}
 
 	x.saved.add(block)
-	if page := block / bitsPerPage; x.covers(page) {
-		x.locations[page] = slices.Insert(x.locations[page], x.saved[page].rank(block), at)
-		x.spare--
-	}
-
-	// An extent, which is read at once, can lie in two pages.
-	for x.spare < 0 && x.length > 2 {
-		x.length--
-		last := (x.first + x.length) % x.pages
-		x.spare += len(x.locations[last])
-		delete(x.locations, last)
+	if x.locations != nil {
+		number := block / bitsPerPage
+		x.locations[number] = slices.Insert(x.locations[number], x.saved[number].rank(block), at)
+		l.charge(x, locationSize)
 	}
 }
 
-// find returns the location of a saved block, unless that lies outside the window or the collector has moved it.
+// charge accounts for a change in the memory of an index.
+func (l *Log) charge(x *index, bytes int64) {
+	x.bytes += bytes
+	l.indexBytes.Add(bytes)
+}
+
+// find returns the location of a saved block, unless the collector may have moved it.
 func (x *index) find(block int64) (at location, isKnown bool) {
-	page := block / bitsPerPage
-	if !x.covers(page) {
+	if x.locations == nil {
 		return 0, false
 	}
 
-	at = x.locations[page][x.saved[page].rank(block)]
+	number := block / bitsPerPage
+	at = x.locations[number][x.saved[number].rank(block)]
 	return at, at.isLost() || !x.freed.has(at.pack())
 }
 
-// closeWindow frees the memory of the locations.
-func (x *index) closeWindow() {
-	x.length = 0
+// dropLocations frees most of the memory of an index. The caller holds changing.
+func (l *Log) dropLocations(x *index) {
 	x.locations = nil
+	l.charge(x, -x.bytes)
 }
 
-// openIndex builds an index whose window begins at a block. It follows all later saves until closeIndex. The caller holds collecting.
-func (l *Log) openIndex(epoch uint64, block int64) (*index, error) {
+// openIndex builds an index, which follows all later saves until closeIndex. The caller holds collecting.
+func (l *Log) openIndex(epoch uint64) (*index, error) {
 	// Writes continue while the headers are read.
 	x := &index{freed: bitmap{}, isBuilding: true}
 	l.changing.Lock()
 	l.indexes = append(l.indexes, x)
 	l.changing.Unlock()
 
-	pages := divideUp(l.layout.HistoryStart, l.layout.BlockSize*bitsPerPage)
-	stored := &index{
-		saved: bitmap{}, freed: x.freed, first: block / bitsPerPage, length: pages, pages: pages,
-		locations: map[int64][]location{}, spare: l.locationsMax,
-	}
-	err := l.visitRecords(since(epoch), stored.noteSaved)
+	stored := &index{saved: bitmap{}, freed: x.freed, locations: map[int64][]location{}}
+	err := l.fillIndex(stored, since(epoch))
 
 	l.changing.Lock()
 	defer l.changing.Unlock()
+
+	meanwhile := x.meanwhile
+	*x = *stored
 	if err != nil {
 		l.closeIndex(x)
 		return nil, err
 	}
 
-	for _, b := range x.meanwhile {
-		stored.noteSaved(b.block, b.at)
+	for _, b := range meanwhile {
+		l.noteSaved(x, b.block, b.at)
 	}
-	*x = *stored
 	return x, nil
+}
+
+// fillIndex reads the headers of some epochs into an empty index. A first pass finds the blocks, so that the second can put each
+// location into its final place, and no list has to grow. The caller holds collecting.
+func (l *Log) fillIndex(x *index, epochs span) error {
+	if err := l.visitRecords(epochs, func(block int64, _ location) { x.saved.add(block) }); err != nil {
+		return err
+	}
+
+	for number, blocks := range x.saved {
+		count := bitmap{number: blocks}.countOutside(nil)
+		x.locations[number] = slices.Repeat([]location{noLocation}, int(count))
+		l.charge(x, sectorSize+count*locationSize)
+	}
+
+	return l.visitRecords(epochs, func(block int64, at location) {
+		number := block / bitsPerPage
+		blocks := x.saved[number]
+		if blocks == nil || !blocks.has(block) {
+			return // it was saved after the first pass
+		}
+
+		earliest := &x.locations[number][blocks.rank(block)]
+		if *earliest == noLocation {
+			*earliest = at
+		}
+	})
 }
 
 // closeIndex stops maintaining an index. The caller holds changing.
 func (l *Log) closeIndex(x *index) {
+	l.dropLocations(x)
 	l.indexes = slices.DeleteFunc(l.indexes, func(other *index) bool { return other == x })
 }

@@ -2,8 +2,10 @@ package undo
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"sync"
+	"sync/atomic"
 )
 
 // Config holds the dependencies of a Log.
@@ -14,6 +16,8 @@ type Config struct {
 	Rescue uint64
 	// NewLock returns a lock that may be held while the device blocks. If it is nil, the locks are of type sync.Mutex.
 	NewLock func() sync.Locker
+	// IndexBytes counts the memory of the open Readers. Several Logs can share it. It may be nil.
+	IndexBytes *atomic.Int64
 }
 
 // Recovery describes the damage that Open has worked around.
@@ -36,7 +40,7 @@ func Open(config Config) (*Log, Recovery, error) {
 
 	l := &Log{
 		device: config.Device, layout: config.Layout, collecting: newLock(), changing: newLock(),
-		unscanned: bitmap{}, used: bitmap{}, readers: map[*Reader]bool{}, locationsMax: locationsMax,
+		unscanned: bitmap{}, used: bitmap{}, readers: map[*Reader]bool{}, indexBytes: cmp.Or(config.IndexBytes, new(atomic.Int64)),
 	}
 
 	recovery, err := l.load(config.Rescue)

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// Reader reads one snapshot while the data goes on changing. It is fastest in ascending order; see index.
+// Reader reads one snapshot while the data goes on changing.
 type Reader struct {
 	log   *Log
 	entry entry
@@ -25,7 +25,7 @@ func (l *Log) OpenReader(id uint64) (*Reader, error) {
 	}
 
 	r := &Reader{log: l}
-	r.index, err = l.openIndex(e.Epoch, 0)
+	r.index, err = l.openIndex(e.Epoch)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func (r *Reader) fill(p []byte, part Range) error {
 	for {
 		sources, x, err := r.locate(part)
 		if err == errMoved {
-			if err := r.reindex(x, part.Offset/r.log.layout.BlockSize); err != nil {
+			if err := r.reindex(x); err != nil {
 				return err
 			}
 			continue
@@ -163,9 +163,8 @@ func (r *Reader) gather(p []byte, sources []Range) error {
 	return nil
 }
 
-// reindex replaces a stale index. The new window begins at a block. reindex waits for the collector, so each run of Collect
-// causes it at most once.
-func (r *Reader) reindex(stale *index, block int64) error {
+// reindex replaces a stale index. It waits for the collector, so each run of Collect causes it at most once.
+func (r *Reader) reindex(stale *index) error {
 	l := r.log
 	l.collecting.Lock()
 	defer l.collecting.Unlock()
@@ -175,10 +174,10 @@ func (r *Reader) reindex(stale *index, block int64) error {
 	}
 
 	l.changing.Lock()
-	stale.closeWindow()
+	l.dropLocations(stale)
 	l.changing.Unlock()
 
-	fresh, err := l.openIndex(r.entry.Epoch, block)
+	fresh, err := l.openIndex(r.entry.Epoch)
 	if err != nil {
 		return err
 	}

@@ -12,9 +12,10 @@ import (
 type Intent struct {
 	// Target is the ID of the snapshot to roll back to, or 0.
 	Target uint64
-	// IsImport is set from BeginImport until CommitImport. Mount then identifies the mount that is writing the new data.
-	IsImport bool   `json:",omitzero"`
-	Mount    uint64 `json:",omitzero"`
+	// IsImport is set from BeginImport until CommitImport.
+	IsImport bool `json:",omitzero"`
+	// Mount identifies the mount that is writing the data of an import. For a rollback, it is a mount that must end first, or 0.
+	Mount uint64 `json:",omitzero"`
 	// Result becomes State.Owed when a rollback ends. It may be nil.
 	Result *Snapshot `json:",omitzero"`
 }

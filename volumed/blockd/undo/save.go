@@ -115,7 +115,7 @@ func (l *Log) save(blocks []savedBlock) error {
 	return l.appendRecords(&l.open, blocks, func(block int64, at location) {
 		l.saved.add(block)
 		for _, x := range l.indexes {
-			x.noteSaved(block, at)
+			l.noteSaved(x, block, at)
 		}
 	})
 }

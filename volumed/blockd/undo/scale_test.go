@@ -87,36 +87,23 @@ func (d *databaseDevice) expectRecord(t testing.TB, r *Reader, record int64) {
 	}
 }
 
-func TestAnIndexKeepsOnlyAWindow(t *testing.T) {
-	const packs, records, windows = 256, 256 * 64, 4
+func TestAnIndexIsBuiltOnceAndAccountsForItsMemory(t *testing.T) {
+	const packs, records = 256, 256 * 64
 	l, d := openDatabase(t, 512<<20, packs*256<<10)
-	l.locationsMax = records / windows
-
-	var visited int
-	err := l.visitChanges(1, func(part Range, content []byte) error {
-		for block, place := range part.split(d.BlockSize) {
-			if binary.LittleEndian.Uint64(place.in(content, part.Offset)) == uint64(1+block) {
-				visited++
-			}
-		}
-		return nil
-	})
-	if err != nil || visited != records || d.headers > (windows+1)*packs {
-		t.Fatalf("a rollback finds %d of %d records in %d passes: %v", visited, records, d.headers/packs, err)
-	}
 
 	r, _ := l.OpenReader(1)
-	defer r.Close()
+	opening := d.headers
 	for record := int64(0); record < records; record += 257 {
 		d.expectRecord(t, r, record)
+	}
+	if d.headers != opening {
+		t.Errorf("the reads have fetched %d headers", d.headers-opening)
+	}
 
-		var kept int
-		for _, locations := range r.index.locations {
-			kept += len(locations)
-		}
-		if kept > l.locationsMax {
-			t.Fatalf("the index has %d locations", kept)
-		}
+	open := l.indexBytes.Load()
+	r.Close()
+	if closed := l.indexBytes.Load(); open < 4*records || open > 6*records || closed != 0 {
+		t.Errorf("the index takes %d bytes, and %d after it was closed", open, closed)
 	}
 }
 

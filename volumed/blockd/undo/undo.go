@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // Errors of a Log, besides those of its Device.
@@ -87,9 +88,9 @@ func (r Range) end() int64 { return r.Offset + r.Length }
 // Log presents the data of a Device, and keeps its snapshots. Its methods may be called concurrently. A Device has one Log at a
 // time, and nothing else changes it.
 type Log struct {
-	device       Device
-	layout       Layout
-	locationsMax int // see index
+	device     Device
+	layout     Layout
+	indexBytes *atomic.Int64 // see Config
 
 	// The three locks are taken in the order of their declaration.
 

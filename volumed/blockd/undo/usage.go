@@ -48,6 +48,27 @@ func (l *Log) HistorySize() int64 {
 	return extents * l.layout.ExtentSize
 }
 
+// GrowthSince returns the bytes that the data and the history have newly taken since a snapshot, or 0 if that does not exist. Deleting
+// data takes none. It reads nothing.
+func (l *Log) GrowthSince(id uint64) int64 {
+	l.changing.Lock()
+	defer l.changing.Unlock()
+
+	i := l.root.position(id)
+	if i < 0 {
+		return 0
+	}
+
+	e := l.root.Snapshots[i]
+	extents := union(l.used, usedByAny(l.root.Snapshots[i:])).countOutside(e.used)
+	for _, epoch := range l.packs.epochs {
+		if epoch >= e.Epoch {
+			extents++
+		}
+	}
+	return extents * l.layout.ExtentSize
+}
+
 // Measure reads all headers, and returns the space of each snapshot and of some selections of snapshots. The data may be in use
 // meanwhile.
 func (l *Log) Measure(selections ...func(id uint64) bool) (Usage, error) {
