@@ -81,3 +81,25 @@ func TestAllowAdmitsOnlyTheConnectionsOfATunnel(t *testing.T) {
 		}
 	}
 }
+
+func TestVisitorOfACDNIsNeverInAPrivateNetwork(t *testing.T) {
+	t.Parallel()
+	route := withRules(routeTo("a", "", answering(t, "app")), "allow=192.168.0.0/16,127.0.0.0/8,fd00::/8,192.0.2.1")
+
+	for _, c := range []struct {
+		sender     server.Trust
+		hops, want string
+	}{
+		{server.Outermost, "192.168.1.5", " 403 "},
+		{server.Outermost, "::ffff:192.168.1.5", " 403 "},
+		{server.Outermost, "fd00::1", " 403 "},
+		{server.Outermost, "127.0.0.1", " 403 "},
+		{server.Balancer, "192.168.1.5, " + cdn, " 403 "},
+		{server.Outermost, "192.0.2.1", " 200 "},
+		{server.Balancer, "192.168.1.5", " 200 "},
+	} {
+		if got := visitVia(c.sender, route, "X-Forwarded-For: "+c.hops); !strings.Contains(got, c.want) {
+			t.Errorf("%s with trust %d: got %.20q, want %q", c.hops, c.sender, got, c.want)
+		}
+	}
+}

@@ -151,6 +151,11 @@ func isBelow(p, routePath string) bool {
 	return hasPrefix && (rest == "" || rest[0] == '/')
 }
 
+// mayBePageOf is like isBelow, but also accepts an extension. Many applications serve /admin as /admin.php or /admin.json too.
+func mayBePageOf(p, routePath string) bool {
+	return isBelow(p, routePath) || strings.HasPrefix(p, routePath+".")
+}
+
 // sites holds the routes of the ingress lines by host name or wildcard, longest path first. It is immutable.
 type sites map[string][]*route
 
@@ -200,7 +205,7 @@ func (s sites) evadesGuard(host string, u *url.URL, matched *route) bool {
 		reading = foldCase(reading)
 		for _, r := range routes {
 			differsOnlyInCase := r != matched && strings.EqualFold(r.name, matched.name) // so the application must tell them apart
-			if differsOnlyInCase || !isBelow(reading, strings.ToLower(r.path)) {
+			if differsOnlyInCase || !mayBePageOf(reading, strings.ToLower(r.path)) {
 				continue
 			}
 			if isStricter(r) {

@@ -172,3 +172,17 @@ func FuzzRequestTarget(f *testing.F) {
 		}
 	})
 }
+
+func TestGuardCoversThePathWithAnExtension(t *testing.T) {
+	t.Parallel()
+	app := answering(t, "app")
+	e := startEdge(t, append(mixedSites(app), routeTo("open", "/admin.css", app))...)
+
+	for target := range strings.FieldsSeq("/admin.php /admin.json /admin. /ADMIN.php/users /admin%2Ephp /admin.css.php /./admin.php;x") {
+		e.expect(t, "GET open "+target, " 400 ")
+	}
+	for target := range strings.FieldsSeq("/administrator /admin.css /x/admin.php /admin/public/a.php") {
+		e.expect(t, "GET open "+target, "app "+target)
+	}
+	e.expect(t, "GET stripped /app/admin.php", " 400 ")
+}

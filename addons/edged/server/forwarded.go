@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/pires/go-proxyproto"
+
+	"colloid.net/ipc/clusternet"
 )
 
 // Trust tells whether a sender is a proxy in front of the edge, which may state its client's address.
@@ -92,6 +94,11 @@ func (s *Server) forwarded(r *http.Request) *http.Request {
 		}
 		if !address.IsValid() || trust == Untrusted {
 			break
+		}
+
+		// A CDN's visitors come from the Internet. Neither allow= nor the application may take one for a neighbour.
+		if trust == Outermost && !clusternet.IsPublic(address) {
+			address = clusternet.Outsider4
 		}
 
 		client = netip.AddrPortFrom(address.Unmap().WithZone(""), 0).String()
