@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -21,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/fairshare"
 	"colloid.net/internal/ratelog"
 	"colloid.net/internal/safepath"
 )
@@ -31,8 +33,10 @@ const DirectoryDefault = "/var/lib/colloid-witness"
 const (
 	contentMax = 64
 	// objectsMax keeps a compromised host from filling the disk. A volume needs about 25 objects.
-	objectsMax    = 100_000
-	serverTimeout = 10 * time.Second
+	objectsMax = 100_000
+	// connectionsMax is well below the unit's limits on file descriptors and memory.
+	connectionsMax = 512
+	serverTimeout  = 10 * time.Second
 )
 
 // Server is a witness that keeps each object in a file. It answers a request only once the object is on disk.
@@ -112,7 +116,8 @@ func (s *Server) Close() error { return s.tickets.Close() }
 func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	server := &http.Server{
 		Handler: s, ReadTimeout: serverTimeout, WriteTimeout: serverTimeout, MaxHeaderBytes: replyMax,
-		ErrorLog: slog.NewLogLogger(slog.Default().Handler(), slog.LevelDebug), // anyone can cause a failed handshake
+		ConnState: shareConnections(),
+		ErrorLog:  slog.NewLogLogger(slog.Default().Handler(), slog.LevelDebug), // anyone can cause a failed handshake
 	}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 
@@ -121,6 +126,30 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 		return nil
 	}
 	return err
+}
+
+// shareConnections returns a hook for http.Server.ConnState that keeps to connectionsMax. Anyone can connect, so the address
+// with the most connections loses one for each newcomer.
+func shareConnections() func(net.Conn, http.ConnState) {
+	var pool fairshare.Pool
+	var units sync.Map // by connection
+
+	return func(conn net.Conn, state http.ConnState) {
+		switch state {
+		case http.StateNew:
+			socket := conn.(*tls.Conn).NetConn() // closing the TLS connection could wait for the client
+			remote, _ := netip.ParseAddrPort(socket.RemoteAddr().String())
+			unit, _ := pool.Acquire(fairshare.Client(remote.Addr()), connectionsMax, func() { socket.Close() })
+			if unit == nil {
+				socket.Close()
+			}
+			units.Store(conn, unit)
+
+		case http.StateClosed:
+			unit, _ := units.LoadAndDelete(conn)
+			unit.(*fairshare.Unit).Release()
+		}
+	}
 }
 
 // ServeHTTP answers a request of a client that has been authenticated.

@@ -10,6 +10,8 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -94,6 +96,55 @@ func TestBothEndsNeedTheToken(t *testing.T) {
 	err = check(rand.Text(), func(t *http.Transport) { t.TLSClientConfig.VerifyConnection = nil })
 	if errors.Is(err, replica.ErrMissing) {
 		t.Error("the server has answered a client without the token")
+	}
+}
+
+// scarceListener notes whether more connections were ever open than the server has file descriptors for.
+type scarceListener struct {
+	net.Listener
+	open        atomic.Int64
+	isExhausted atomic.Bool
+}
+
+func (l *scarceListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if l.open.Add(1) > connectionsMax+10 {
+		l.isExhausted.Store(true)
+	}
+	return countedConn{conn, sync.OnceFunc(func() { l.open.Add(-1) })}, err
+}
+
+type countedConn struct {
+	net.Conn
+	release func()
+}
+
+func (c countedConn) Close() error {
+	c.release()
+	return c.Conn.Close()
+}
+
+func TestIdleConnectionsOfAStrangerKeepNoHostOut(t *testing.T) {
+	s := openServer(t, t.TempDir())
+	inner, err := net.Listen("tcp", "127.0.0.1:0")
+	expect(t, err, nil)
+	listener := &scarceListener{Listener: inner}
+	go s.Serve(t.Context(), listener)
+
+	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	for range connectionsMax + 50 {
+		conn, err := stranger.Dial("tcp", listener.Addr().String())
+		expect(t, err, nil)
+		defer conn.Close()
+	}
+
+	c := NewClient(Config{URL: "https://" + listener.Addr().String(), Token: s.token})
+	c.timeout = time.Hour
+	c.transport.(*http.Transport).DialContext = nil
+	c.transport.(*http.Transport).TLSHandshakeTimeout = 0
+	expect(t, c.Check(t.Context(), ticket), replica.ErrMissing)
+	if listener.isExhausted.Load() {
+		t.Error("one address can take all file descriptors")
 	}
 }
 
