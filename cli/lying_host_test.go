@@ -389,7 +389,7 @@ func (l *laptop) describe(s *trust.Statement, all []*trust.Statement) string {
 		value = fmt.Sprintf("%+v", *spec)
 	} else if s.Subject == trust.SubjectRoster {
 		value = planeDigest.ReplaceAllString(value, "") // it covers a nonce
-	} else if s.Subject == trust.SubjectRoot || strings.HasPrefix(s.Subject, trust.PrefixRestore) {
+	} else if s.Subject == trust.SubjectRoot || strings.HasPrefix(s.Subject, trust.PrefixRestore) || strings.HasPrefix(s.Subject, trust.PrefixRead) {
 		value = ""
 	}
 

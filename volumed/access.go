@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/volume"
 )
 
 var destructive = []volumepb.Operation{
@@ -23,6 +24,11 @@ func isScheduledBackup(q *volumepb.Request) bool {
 	return isForBackup && isPlain
 }
 
+// isSignedRead reports whether a request only reads the backup that an admin has named for the stream.
+func isSignedRead(access *volumepb.Connect, q *volumepb.Request) bool {
+	return volume.ReadsFiles(q) && q.Transfer == access.Readable
+}
+
 // isRestricted reports whether a stream may not overwrite a volume with the snapshot of a request.
 func isRestricted(access *volumepb.Connect, q *volumepb.Request) bool {
 	permitted := access.Scope.GetSnapshot()
@@ -35,7 +41,8 @@ func isRestricted(access *volumepb.Connect, q *volumepb.Request) bool {
 
 // checkAccess returns the reason why a stream may not make a request.
 func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
-	if q.Transfer != "" && (access.Restricted || access.Scope != nil) {
+	isConfined := access.Restricted || access.Scope != nil
+	if q.Transfer != "" && isConfined && !isSignedRead(access, q) {
 		return errors.New("reading a backup needs an admin's signature")
 	}
 	if isRestricted(access, q) && (slices.Contains(destructive, q.Operation) || q.Source != "") {

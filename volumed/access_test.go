@@ -99,3 +99,16 @@ func TestOnlyAnAdminReadsABackup(t *testing.T) {
 		}
 	}
 }
+
+func TestASignedReadPermitsOnlyThatRead(t *testing.T) {
+	access := &volumepb.Connect{Restricted: true, Readable: "signed"}
+	for number := range volumepb.Operation_name {
+		for _, transfer := range []string{"signed", "other"} {
+			q := &volumepb.Request{Operation: volumepb.Operation(number), Group: "db-0", Transfer: transfer}
+			reads := q.Operation == volumepb.Operation_OPERATION_FILES || q.Operation == volumepb.Operation_OPERATION_EXPORT
+			if err := checkAccess(access, q); (err == nil) != (reads && transfer == "signed") {
+				t.Errorf("%v of the %s transfer: got %v", q.Operation, transfer, err)
+			}
+		}
+	}
+}

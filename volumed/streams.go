@@ -118,6 +118,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		}
 
 		reply.Restricted = isRestricted(access, q)
+		reply.Readable = access.Readable
 		reply.Done = true
 		reply.Error = volume.DescribeWithRemedy(err)
 		reply.Temporary = volume.IsTemporary(err)

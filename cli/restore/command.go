@@ -584,13 +584,13 @@ func (r *restoreRun) compareWith(u *backups.Unit, backup api.Backup, definitions
 	return nil
 }
 
-// withSignature signs a permission to restore, if the cluster requires one, and repeats read until the unit's cell has it.
+// withSignature signs a permission to read backups, if the cluster requires one, and repeats read until the unit's cell has it.
 func (r *restoreRun) withSignature(read func() error) (err error) {
 	if err := r.unit.CheckTrusted(); err != nil {
 		return err
 	}
 
-	r.isSigned, err = volumes.SignRestore(r.session, r.unit.Status)
+	r.isSigned, err = volumes.SignBackupRead(r.session, r.unit.Status)
 	if err != nil {
 		return err
 	}

@@ -169,6 +169,8 @@ func describeStatement(s *trust.Statement) string {
 		text = "the removal of cell " + name
 	case prefix == trust.PrefixRestore:
 		text = "a temporary permission for cell " + name + " to overwrite volumes"
+	case prefix == trust.PrefixRead:
+		text = "a temporary permission for cell " + name + " to read backups"
 	case prefix == trust.PrefixTransfer:
 		text = "the permission for volume " + name + " to read a backup"
 	case kind == "cell":

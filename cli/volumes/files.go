@@ -58,7 +58,7 @@ func (c *Client) withBackup(request *volumepb.Request, from Source, send func() 
 	}
 
 	c.app.Talk("%s downloads up to about %s from the backup destination", client.CellName(c.status, c.Owner), volumeSize(from.Download))
-	if err := c.signTransfer(request, from); err != nil {
+	if err := c.signRead(request, from); err != nil {
 		return err
 	}
 	defer c.endTransfer()

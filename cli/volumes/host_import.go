@@ -18,6 +18,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
+	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 )
@@ -56,8 +57,8 @@ func (f *Filler) CheckImports(ctx context.Context, s *client.Session) (problems 
 
 	if len(undecided) > 0 {
 		problems = append(problems, "the new volumes for these paths need initial data: "+strings.Join(undecided, ", "),
-			"  To copy existing data, stop the programs that write there, and run `colloid apply --import-from HOST`.",
-			"  If there is no data yet, run `colloid apply --start-empty`.")
+			"  To copy existing data, stop the programs that write there, and deploy again with --import-from HOST.",
+			"  If there is no data yet, deploy again with --start-empty.")
 	}
 	return slices.Compact(problems)
 }
@@ -181,7 +182,7 @@ func (c *Client) fillFromHost(f *Fill) error {
 
 	if _, isRemote := host.Destination(); isRemote {
 		err = f.runOn(c.ctx, host, []string{"--timeout=" + c.timeout.String()}, func(string) error {
-			_, err := signRestoreFor(c.session, host.Cell())
+			_, err := signBriefly(c.session, trust.PrefixRestore+host.Cell())
 			return err
 		})
 	} else {

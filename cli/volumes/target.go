@@ -274,7 +274,7 @@ func (c *Client) permit(request *volumepb.Request) error {
 	trial.Operation = volumepb.Operation_OPERATION_HISTORY
 	trial.Source = ""
 
-	sign := sync.OnceValues(func() (bool, error) { return SignRestore(c.session, c.status) })
+	sign := sync.OnceValues(func() (bool, error) { return signRestore(c.session, c.status) })
 	var signErr error
 	err := c.session.Await(c.ctx, client.Within(permissionTimeout, func() (bool, error) {
 		reply, err := c.call(c.Owner, "", trial)

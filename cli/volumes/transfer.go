@@ -190,24 +190,42 @@ func (c *Client) tryTransfer(label string, request *volumepb.Request, from Sourc
 	return c.call(c.Owner, label, request)
 }
 
-// signTransfer makes a request name a backup, and lets the present owner read that backup until endTransfer.
+// signTransfer lets the present owner fill the volume from a backup, until endTransfer.
 func (c *Client) signTransfer(request *volumepb.Request, from Source) error {
+	if isSigned, err := c.declareTransfer(request, from, ""); !isSigned {
+		return err
+	}
+	return c.authorize(c.Owner)
+}
+
+// signRead lets the operator's cell read the files of one volume in one backup, until endTransfer. It permits no write.
+func (c *Client) signRead(request *volumepb.Request, from Source) error {
+	if isSigned, err := c.declareTransfer(request, from, ownCell(c.session, c.status)); !isSigned {
+		return err
+	}
+
+	c.stream = api.VolumeStreamRead + c.Name
+	return c.await("your signature to reach "+client.CellName(c.status, c.Owner), func() (bool, error) {
+		reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+		return reply.GetReadable() == request.Transfer, err
+	})
+}
+
+// declareTransfer makes a request name a backup, and signs that if the cluster requires it. For reader, see api.Transfer.
+func (c *Client) declareTransfer(request *volumepb.Request, from Source, reader string) (isSigned bool, err error) {
 	t := api.Transfer{Unit: VolumeCellID(from.Cell), Owner: VolumeCellID(c.Owner), Backup: from.Backup, Source: from.Volume,
-		Target: c.Name, Salvage: from.AcceptDamage}
+		Target: c.Name, Salvage: from.AcceptDamage, Reader: VolumeCellID(reader)}
 	request.Transfer = t.String()
 	request.Content, _ = hex.DecodeString(from.Content) // an invalid one matches nothing
 	request.Size = from.Bytes
 	request.DiskSize = from.DiskSize
 	request.AcceptDamage = from.AcceptDamage
 
-	err := client.Declare(c.session, trust.PrefixTransfer+c.Name, request.Transfer)
+	err = client.Declare(c.session, trust.PrefixTransfer+c.Name, request.Transfer)
 	if errors.Is(err, client.ErrNoTrust) {
-		return nil
+		return false, nil
 	}
-	if err != nil {
-		return err
-	}
-	return c.authorize(c.Owner)
+	return err == nil, err
 }
 
 func (c *Client) endTransfer() {

@@ -196,14 +196,22 @@ func (c *Client) remove(payload []byte) error {
 // restoreWindow is how long a signed permission to overwrite volumes lasts. It allows for clock skew.
 const restoreWindow = 5 * time.Minute
 
-// SignRestore signs a permission for the local cell to overwrite volumes and read backups, if the cluster requires one.
-func SignRestore(s *client.Session, status *api.Status) (isSigned bool, err error) {
-	return signRestoreFor(s, cmp.Or(s.Cell(), status.Cell.ID)) // a remote cell must not pass the permission on
+// signRestore signs a permission for the local cell to overwrite volumes, if the cluster requires one.
+func signRestore(s *client.Session, status *api.Status) (isSigned bool, err error) {
+	return signBriefly(s, trust.PrefixRestore+ownCell(s, status))
 }
 
-func signRestoreFor(s *client.Session, cell string) (isSigned bool, err error) {
+// SignBackupRead signs a permission for the local cell to read the definitions in backups, if the cluster requires one.
+func SignBackupRead(s *client.Session, status *api.Status) (isSigned bool, err error) {
+	return signBriefly(s, trust.PrefixRead+ownCell(s, status))
+}
+
+// ownCell returns the cell through which a session works. A remote cell must not pass a permission on by naming another.
+func ownCell(s *client.Session, status *api.Status) string { return cmp.Or(s.Cell(), status.Cell.ID) }
+
+func signBriefly(s *client.Session, subject string) (isSigned bool, err error) {
 	until := fmt.Sprint(time.Now().Add(restoreWindow).Unix())
-	err = client.Declare(s, trust.PrefixRestore+cell, until)
+	err = client.Declare(s, subject, until)
 	if errors.Is(err, client.ErrNoTrust) {
 		return false, nil
 	}
@@ -215,7 +223,7 @@ func signRestoreFor(s *client.Session, cell string) (isSigned bool, err error) {
 func (c *Client) authorize(cell string) error {
 	if c.isDelegate {
 		c.app.Data(lineSign)
-	} else if isSigned, err := SignRestore(c.session, c.status); !isSigned {
+	} else if isSigned, err := signRestore(c.session, c.status); !isSigned {
 		return err
 	}
 	return c.await("your signature to reach "+client.CellName(c.status, cell), func() (bool, error) {

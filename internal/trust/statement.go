@@ -56,6 +56,7 @@ const (
 	PrefixRevoke   = "revoke."   // + cell ID
 	PrefixForget   = "forget."   // + cell ID; the value is the incarnation of its status, in decimal
 	PrefixRestore  = "restore."  // + cell ID; the value is the Unix time until which the cell may overwrite volumes
+	PrefixRead     = "read."     // + cell ID; the value is the Unix time until which the cell may read the definitions in backups
 	PrefixTransfer = "transfer." // + a volume; the value is the api.Transfer that is filling it, or empty
 )
 

@@ -43,7 +43,7 @@ const BackupDefinitions = "definitions.json"
 // A stream of kind StreamVolume may be named by one of these prefixes and a volume. While it is open, the volume's owner
 // serves the volume even if no workload uses it.
 const (
-	VolumeStreamRead = "read." // the stream cannot overwrite any volume
+	VolumeStreamRead = "read." // the stream cannot overwrite any volume; see also Transfer.Reader
 	VolumeStreamAll  = "all."  // the stream can make any request
 
 	// These confine the stream to the snapshots of the named volume, so that a deploy key may open it.

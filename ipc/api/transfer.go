@@ -20,19 +20,21 @@ type Transfer struct {
 	Source, Target string // the volume in the backup, and the volume that gets the data
 	// Salvage is set if a disk image may lack the data that a repair of the repository has removed.
 	Salvage bool
+	// Reader is the cell that may list and export the files, or 0 if they are for a restore.
+	Reader uint64
 }
 
-const transferFormat = "volume %s of backup %s from %016x to volume %s on %016x salvage=%t"
+const transferFormat = "volume %s of backup %s from %016x to volume %s on %016x salvage=%t reader=%x"
 
 // String returns the form that is signed and sent.
 func (t Transfer) String() string {
-	return fmt.Sprintf(transferFormat, t.Source, t.Backup, t.Unit, t.Target, t.Owner, t.Salvage)
+	return fmt.Sprintf(transferFormat, t.Source, t.Backup, t.Unit, t.Target, t.Owner, t.Salvage, t.Reader)
 }
 
 // ParseTransfer reverses [Transfer.String].
 func ParseTransfer(text string) (Transfer, error) {
 	var t Transfer
-	_, err := fmt.Sscanf(text, transferFormat, &t.Source, &t.Backup, &t.Unit, &t.Target, &t.Owner, &t.Salvage)
+	_, err := fmt.Sscanf(text, transferFormat, &t.Source, &t.Backup, &t.Unit, &t.Target, &t.Owner, &t.Salvage, &t.Reader)
 	if err != nil || t.String() != text {
 		return Transfer{}, fmt.Errorf("the transfer %.200q is malformed", text)
 	}

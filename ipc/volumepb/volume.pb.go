@@ -639,6 +639,7 @@ type Connect struct {
 	Dial          uint64                 `protobuf:"varint,2,opt,name=dial,proto3" json:"dial,omitempty"`             // the Dial that it answers, or 0 for an incoming stream
 	Restricted    bool                   `protobuf:"varint,3,opt,name=restricted,proto3" json:"restricted,omitempty"` // refuse the operations that overwrite or delete data
 	Scope         *Scope                 `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`            // absent if the stream may concern any group
+	Readable      string                 `protobuf:"bytes,5,opt,name=readable,proto3" json:"readable,omitempty"`      // a signed transfer, whose files even a restricted stream may list and export
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -699,6 +700,13 @@ func (x *Connect) GetScope() *Scope {
 		return x.Scope
 	}
 	return nil
+}
+
+func (x *Connect) GetReadable() string {
+	if x != nil {
+		return x.Readable
+	}
+	return ""
 }
 
 // Scope confines a stream to the snapshots of one group.
@@ -2468,6 +2476,7 @@ type Reply struct {
 	NoSpace       bool    `protobuf:"varint,123,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`    // the error is that the hosts of a synchronous volume have no free space
 	Transferring  bool    `protobuf:"varint,124,opt,name=transferring,proto3" json:"transferring,omitempty"`         // HISTORY: the group has an unfinished transfer
 	Resumable     bool    `protobuf:"varint,125,opt,name=resumable,proto3" json:"resumable,omitempty"`               // a transfer was interrupted, and repeating the request continues it
+	Readable      string  `protobuf:"bytes,90,opt,name=readable,proto3" json:"readable,omitempty"`                   // see Connect
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2712,6 +2721,13 @@ func (x *Reply) GetResumable() bool {
 	return false
 }
 
+func (x *Reply) GetReadable() string {
+	if x != nil {
+		return x.Readable
+	}
+	return ""
+}
+
 // File describes an Entry.
 type File struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2954,14 +2970,15 @@ const file_volume_proto_rawDesc = "" +
 	"\x05grows\x18\b \x01(\bR\x05grows\"?\n" +
 	"\rHistoryStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem\"|\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"\x98\x01\n" +
 	"\aConnect\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x12\n" +
 	"\x04dial\x18\x02 \x01(\x04R\x04dial\x12\x1e\n" +
 	"\n" +
 	"restricted\x18\x03 \x01(\bR\n" +
 	"restricted\x12+\n" +
-	"\x05scope\x18\x04 \x01(\v2\x15.colloid.volume.ScopeR\x05scope\"\xcd\x01\n" +
+	"\x05scope\x18\x04 \x01(\v2\x15.colloid.volume.ScopeR\x05scope\x12\x1a\n" +
+	"\breadable\x18\x05 \x01(\tR\breadable\"\xcd\x01\n" +
 	"\x05Scope\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1b\n" +
@@ -3119,7 +3136,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05queue\x18} \x01(\bR\x05queue\x12\x15\n" +
 	"\x06is_new\x18~ \x01(\bR\x05isNew\x12\x1a\n" +
 	"\breserved\x18d \x01(\x04R\breserved\x12#\n" +
-	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\xee\a\n" +
+	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\x8a\b\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -3154,7 +3171,8 @@ const file_volume_proto_rawDesc = "" +
 	"\bfallback\x18z \x01(\tR\bfallback\x12\x19\n" +
 	"\bno_space\x18{ \x01(\bR\anoSpace\x12\"\n" +
 	"\ftransferring\x18| \x01(\bR\ftransferring\x12\x1c\n" +
-	"\tresumable\x18} \x01(\bR\tresumable\x1a:\n" +
+	"\tresumable\x18} \x01(\bR\tresumable\x12\x1a\n" +
+	"\breadable\x18Z \x01(\tR\breadable\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"l\n" +

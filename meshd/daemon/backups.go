@@ -27,7 +27,7 @@ func (d *Daemon) bindBackups() {
 
 func (d *Daemon) mayReadBackup(request *stream.Stream) bool {
 	if request.Name() == api.BackupRead {
-		return d.cell.Authority().MayRestore(request.Peer())
+		return d.cell.Authority().MayReadBackups(request.Peer())
 	}
 	return d.cell.Authority().MayTransfer(request.Name(), request.Peer(), d.cell.Self())
 }

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
 )
@@ -631,6 +632,20 @@ func TestRestoreNeedsASignature(t *testing.T) {
 		if n, _ := reply.Read(make([]byte, 1)); n > 0 {
 			t.Error("a volume can be read without a signature")
 		}
+	}
+
+	if files := f.volume(0, "files", "--from", id); !strings.Contains(files, "data/") {
+		t.Errorf("the backup has the files %q", files)
+	}
+
+	connection, err := api.Dial(f.Cells[0].Socket())
+	f.must(err)
+	defer connection.Close()
+
+	var view trust.View
+	f.must(connection.DoJSON(api.CodeTrust, nil, &view))
+	if view.Heads[trust.PrefixRestore+status.Cell.ID] != nil {
+		t.Error("reading a backup has permitted the cell to overwrite volumes")
 	}
 
 	expectRefusal()

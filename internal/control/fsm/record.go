@@ -163,6 +163,8 @@ func describe(s *trust.Statement) ledger.Entry {
 		return ledger.Entry{Action: "unfreeze"}
 	case kind+"." == trust.PrefixRestore:
 		return ledger.Entry{Action: "overwrite-volumes", Subject: name}
+	case kind+"." == trust.PrefixRead:
+		return ledger.Entry{Action: "read-backups", Subject: name}
 	case kind+"." == trust.PrefixTransfer && len(s.Value) == 0:
 		return ledger.Entry{Action: "end-transfer", Subject: name}
 	case isRemoval:

@@ -608,10 +608,34 @@ func (c *Controller) Deferred() bool { return c.deferred }
 
 // MayRestore reports whether requests from a cell may overwrite or discard the data of volumes.
 func (c *Controller) MayRestore(id wire.CellID) bool {
-	return !c.active || slices.ContainsFunc(c.trustStore.Heads[trust.PrefixRestore+id.String()], func(s *trust.Statement) bool {
+	return c.permitsNow(trust.PrefixRestore + id.String())
+}
+
+// MayReadBackups reports whether a cell may read the definitions, secrets and images in backups.
+func (c *Controller) MayReadBackups(id wire.CellID) bool {
+	return c.permitsNow(trust.PrefixRead + id.String())
+}
+
+// permitsNow reports whether a subject's value is a Unix time that has not come yet.
+func (c *Controller) permitsNow(subject string) bool {
+	return !c.active || slices.ContainsFunc(c.trustStore.Heads[subject], func(s *trust.Statement) bool {
 		until, _ := strconv.ParseInt(string(s.Value), 10, 64)
 		return c.host.Wall().Unix() < until
 	})
+}
+
+// SignedTransfer returns the signed transfer to a volume whose files a cell may list and export, or "".
+func (c *Controller) SignedTransfer(volume string, reader wire.CellID) string {
+	if !c.active {
+		return ""
+	}
+
+	for _, s := range c.trustStore.Heads[trust.PrefixTransfer+volume] {
+		if t, err := api.ParseTransfer(string(s.Value)); err == nil && t.Reader == uint64(reader) {
+			return t.String()
+		}
+	}
+	return ""
 }
 
 // MayTransfer reports whether a cell may open the named stream to the backup unit of another; see api.Transfer.

@@ -315,3 +315,18 @@ func TestASignaturePermitsOneTransferUntilItIsWithdrawn(t *testing.T) {
 		t.Error("the permission outlasts its restore")
 	}
 }
+
+func TestASignedReadPermitsNoOverwrite(t *testing.T) {
+	read := api.Transfer{Unit: 1, Owner: 2, Backup: "b1", Source: "shop-0", Target: "shop-0", Reader: 3}.String()
+	c := newSignedCell()
+	c.receive(c.sign("admin", trust.PrefixTransfer+"shop-0", read))
+	c.receive(c.sign("admin", trust.PrefixRead+"0000000000000003", "99999999999"))
+
+	a := c.authority
+	if a.SignedTransfer("shop-0", 3) != read || !a.MayReadBackups(3) {
+		t.Error("the signed reads are refused")
+	}
+	if a.MayRestore(3) || a.MayReadBackups(2) || a.SignedTransfer("shop-0", 2)+a.ReadableTransfer("bank-0", 3) != "" {
+		t.Error("the signatures cover an overwrite, another reader or another volume")
+	}
+}

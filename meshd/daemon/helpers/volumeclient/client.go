@@ -110,6 +110,8 @@ func (c *Client) Accept(s *stream.Stream) {
 
 	access := &volumepb.Connect{Restricted: prefix == api.VolumeStreamRead || !c.Authority.MayRestore(s.Peer())}
 	switch prefix {
+	case api.VolumeStreamRead:
+		access.Readable = c.Authority.SignedTransfer(group, s.Peer())
 	case api.VolumeStreamList, api.VolumeStreamCopy:
 		access.Scope = &volumepb.Scope{Group: group, ReadOnly: true, PresentOnly: prefix == api.VolumeStreamCopy}
 	case api.VolumeStreamOwn:
