@@ -108,7 +108,6 @@ var refusedComposeFlags = []struct{ commands, flags, reason string }{
 	{"config", "--no-interpolate --no-normalize --no-consistency --no-path-resolution --no-env-resolution --variables --environment --models",
 		"This command prints the project only as it would be deployed."},
 	{"", "--dry-run", "To preview a deploy, use `colloid up --dry-run`."},
-	{"", "--project-directory", "Paths are relative to the first Compose file. Name that file with -f, or change to its directory."},
 	{"", "--ansi --progress", "Output that does not go to a terminal is always plain. To turn off colours, set NO_COLOR=1."},
 	{"", "--parallel", "Each host decides how much it does at a time."},
 	{"", "--compatibility --all-resources", "Leave it out. The limits under deploy always apply, and unused volumes are never created."},

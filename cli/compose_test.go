@@ -199,18 +199,17 @@ func TestUpAwaitsTheContainers(t *testing.T) {
 
 func TestHabitsThatCannotWorkAreRefusedWithTheReason(t *testing.T) {
 	for line, want := range map[string]string{
-		"kill web":                 "colloid stop",
-		"kill -s 9 web":            "colloid stop",
-		"stop -t 30":               "stop_grace_period",
-		"down --timeout 30":        "stop_grace_period",
-		"run -p 80:80 web":         "port-forward",
-		"up --pull":                "needs an argument",
-		"up --pull never":          "always or missing",
-		"--dry-run down":           "up --dry-run",
-		"--project-directory x ps": "first Compose file",
-		"-f x.yaml pause":          "no equivalent",
-		"rm -fsv web":              "colloid down",
-		"-p shop cells":            "unknown flag",
+		"kill web":          "colloid stop",
+		"kill -s 9 web":     "colloid stop",
+		"stop -t 30":        "stop_grace_period",
+		"down --timeout 30": "stop_grace_period",
+		"run -p 80:80 web":  "port-forward",
+		"up --pull":         "needs an argument",
+		"up --pull never":   "always or missing",
+		"--dry-run down":    "up --dry-run",
+		"-f x.yaml pause":   "no equivalent",
+		"rm -fsv web":       "colloid down",
+		"-p shop cells":     "unknown flag",
 	} {
 		clitest.Run("", nil, strings.Fields(line)...).ExpectError(t, exit.Usage, want)
 	}

@@ -20,6 +20,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 )
 
 // Environment holds the process resources that the CLI uses.
@@ -56,6 +57,8 @@ type App struct {
 	Cell    CellFlags
 	// Project selects the Compose project whose services the arguments may name.
 	Project ProjectFlags
+	// FlagsFor, if set, returns the flags that make an advised command act on the same files, project and cluster as this one.
+	FlagsFor func(command []string) []string
 	// Digests caches the hashes of binaries by path.
 	Digests map[string][sha256.Size]byte
 	// HandlesInterrupt is set by commands that must be allowed to finish after an interrupt; see execute.
@@ -77,10 +80,19 @@ type App struct {
 	showsProgress atomic.Bool         // the last line of the terminal is that of a Progress
 }
 
+// Advise returns a message whose commands act on the same files, project and cluster as this run. All diagnostics, errors and
+// alarms pass through it.
+func (a *App) Advise(message string) string {
+	if a.FlagsFor == nil {
+		return message
+	}
+	return cmdline.WithFlags(message, a.FlagsFor)
+}
+
 // Talk prints a diagnostic line on standard error.
 func (a *App) Talk(format string, arguments ...any) {
 	a.clearProgress()
-	fmt.Fprintln(a.Errors, output.SafeSprintf(format, arguments...))
+	fmt.Fprintln(a.Errors, a.Advise(output.SafeSprintf(format, arguments...)))
 }
 
 // TalkOnce is like Talk, but leaves out a line that it has printed before.

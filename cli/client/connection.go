@@ -250,7 +250,17 @@ func (s *Session) Status(metrics bool) (*api.Status, error) {
 		flags = statusMetrics
 	}
 	status, err := api.ReadStatus(s.Call, flags)
-	return status, s.Explain("status", err)
+	if err != nil {
+		return status, s.Explain("status", err)
+	}
+
+	for i, alarm := range status.Alarms {
+		status.Alarms[i].Hint = s.App.Advise(alarm.Hint)
+	}
+	for i, w := range status.Workloads {
+		status.Workloads[i].Reason = s.App.Advise(w.Reason)
+	}
+	return status, nil
 }
 
 // Hello returns the daemon's identity and state.
@@ -265,11 +275,12 @@ var WorkloadKinds = []workload.Kind{workload.KindSpread, workload.KindStateful, 
 
 // FullKey is like Keys, but refuses a project.
 func (s *Session) FullKey(name string) (string, error) {
-	name = s.Qualify(name)
-	keys, err := s.keys(name)
+	keys, err := s.Keys(name)
 	if err != nil {
 		return "", err
 	}
+
+	name = s.Qualify(name)
 	if keys[0] == name || (len(keys) == 1 && NameOf(keys[0]) == name) {
 		return keys[0], nil
 	}
@@ -290,11 +301,8 @@ func (s *Session) Each(name string, f func(key string) error) error {
 	return err
 }
 
-// Keys returns the keys that a name selects: the key itself, "spread.web" for the shorthand "web", or else the
-// workloads of the project with that name. Without an error, there is at least one.
-func (s *Session) Keys(name string) ([]string, error) { return s.keys(s.Qualify(name)) }
-
-func (s *Session) keys(name string) ([]string, error) {
+// keys is like Keys for a qualified name. If project is not nil, the name must be that of one of its services.
+func (s *Session) keys(name string, project *LocalProject) ([]string, error) {
 	if !workload.ValidName(name) {
 		if !strings.Contains(name, ".") || len(name) > KeyLengthMax || output.Printable(name) != name {
 			return nil, exit.Errorf(exit.Usage, "invalid key %.80q\n  Use a workload name, or a key such as spread.web.", name)
@@ -306,6 +314,9 @@ func (s *Session) keys(name string) ([]string, error) {
 	for _, kind := range WorkloadKinds {
 		key := workload.Key(kind, name)
 		entries, err := s.Get(key)
+		if err == nil && project != nil {
+			err = project.checkService(entries)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -314,10 +325,12 @@ func (s *Session) keys(name string) ([]string, error) {
 		}
 	}
 
-	switch len(found) {
-	case 0:
+	switch {
+	case len(found) == 0 && project != nil: // the service db of shop is not the project shop-db
+		return nil, s.UnknownWorkload(name)
+	case len(found) == 0:
 		return s.projectKeys(name)
-	case 1:
+	case len(found) == 1:
 		return found, nil
 	}
 

@@ -24,6 +24,13 @@ type Consent struct {
 	MayAsk bool     // standard input is free for an answer
 }
 
+// ConsentError means that a project wants a path outside it, and that the operator has not allowed that.
+type ConsentError struct{ Path, Root string }
+
+func (e *ConsentError) Error() string {
+	return fmt.Sprintf("%s is outside the project %s\n  To let the project's workloads use it, add --allow-path %[1]s", e.Path, e.Root)
+}
+
 // ProjectFiles returns the access to this machine's files for the configuration in a directory.
 func (a *App) ProjectFiles(directory string, consent Consent) *filetree.Project {
 	home := a.home()
@@ -60,7 +67,7 @@ func (a *App) obtainConsent(root, path string, consent Consent) error {
 	}
 
 	if !consent.MayAsk || !a.askOnce("The project in %s wants to use %s, which is outside it. Allow that from now on? [y/N]", root, path) {
-		return fmt.Errorf("%s is outside the project %s\n  To let the project's workloads use it, add --allow-path %[1]s", path, root)
+		return &ConsentError{Path: path, Root: root}
 	}
 
 	a.consents[root] = append(a.consents[root], path)

@@ -23,6 +23,14 @@ func (a *App) Execute(ctx context.Context, command func(context.Context) error) 
 	}
 
 	err := command(ctx)
+	if failure, ok := errors.AsType[*exit.Error](err); ok {
+		advised := &exit.Error{Code: failure.Code, Cause: err}
+		for _, line := range failure.Lines {
+			advised.Lines = append(advised.Lines, a.Advise(line))
+		}
+		err = advised
+	}
+
 	a.printResult(ctx, err)
 	err = CheckOutput(a.Out, err)
 	close(done)

@@ -2,8 +2,8 @@ package client
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +13,7 @@ import (
 
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 )
@@ -20,11 +21,16 @@ import (
 // ProjectFlags are the flags with which Docker Compose selects a project.
 type ProjectFlags struct {
 	Files, Profiles, EnvFiles []string
-	Name                      string
+	Name, Directory           string
 }
 
 // namesProject reports whether the operator has chosen the project, and not left that to the working directory.
-func (f ProjectFlags) namesProject() bool { return len(f.Files) > 0 || f.Name != "" }
+func (f ProjectFlags) namesProject() bool {
+	return len(f.Files) > 0 || f.Name != "" || f.Directory != ""
+}
+
+// ProjectDirectoryHelp describes --project-directory.
+const ProjectDirectoryHelp = "directory to which the Compose files' paths are relative (default: that of the first file)"
 
 // InProject adds the [ProjectFlags] to a command that acts on deployed services, and returns the command.
 func (a *App) InProject(command *cobra.Command) *cobra.Command {
@@ -38,9 +44,11 @@ func (a *App) InProject(command *cobra.Command) *cobra.Command {
 	set.StringVarP(&a.Project.Name, "project-name", "p", "", "Compose project name (default: from the file or its directory)")
 	set.StringArrayVar(&a.Project.Profiles, "profile", nil, "Compose profile to enable; may be repeated")
 	set.StringArrayVar(&a.Project.EnvFiles, "env-file", nil, "Compose variables file (default .env); may be repeated")
+	set.StringVar(&a.Project.Directory, "project-directory", "", ProjectDirectoryHelp)
 
 	run := command.RunE
 	command.RunE = func(command *cobra.Command, arguments []string) error {
+		a.project.hasFlags = true
 		if a.Project.namesProject() || len(a.Project.EnvFiles) > 0 {
 			if _, err := a.LocalProject(); err != nil {
 				return err
@@ -53,8 +61,31 @@ func (a *App) InProject(command *cobra.Command) *cobra.Command {
 
 // LocalProject is the project that the flags or the working directory select.
 type LocalProject struct {
-	Name string           // "" if there is none
-	File *compose.Project // nil if only the name is known
+	Name     string           // "" if there is none
+	Spelling string           // the name as the operator has written it
+	File     *compose.Project // nil if only the name is known
+}
+
+// ProjectOf returns the project of a Compose file.
+func ProjectOf(file *compose.Project) LocalProject {
+	return LocalProject{Name: file.Name, Spelling: file.Spelling, File: file}
+}
+
+// ProjectNamed returns the project that only its name selects.
+func ProjectNamed(spelling string) LocalProject {
+	return LocalProject{Name: compose.NativeName(spelling), Spelling: spelling}
+}
+
+// CheckSpelling fails if a workload belongs to a project whose name differs from this one's only outside the cluster, as my_app
+// does from my-app. Under Docker, those are two projects.
+func (p LocalProject) CheckSpelling(spec *workload.Spec) error {
+	other := spec.WrittenProject()
+	if spec.Project != p.Name || other == p.Spelling {
+		return nil
+	}
+
+	return exit.Errorf(exit.Usage, "the name %s belongs to the project %s, and not to %s, so nothing was changed\n"+
+		"  If you mean that project, repeat the command with -p %[2]s. Otherwise give your project another name.", p.Name, other, p.Spelling)
 }
 
 // localProject caches the result of App.LocalProject.
@@ -62,6 +93,8 @@ type localProject struct {
 	once  sync.Once
 	value LocalProject
 	err   error
+
+	hasFlags bool // the command takes the ProjectFlags
 }
 
 // LocalProject returns the selected project. Only the names in its file may be used, because the operator is not asked for consent.
@@ -72,48 +105,62 @@ func (a *App) LocalProject() (LocalProject, error) {
 			return
 		}
 
-		p.value.File, p.err = a.readProject()
-		p.value.Name = compose.NativeName(cmp.Or(a.Project.Name, a.Variable("COMPOSE_PROJECT_NAME")))
-		if p.value.File != nil {
-			p.value.Name = p.value.File.Name
-		}
+		f := a.Project
+		p.value, p.err = a.FindProject(compose.Options{
+			Files: f.Files, Name: f.Name, Directory: f.Directory, Profiles: f.Profiles, EnvFiles: f.EnvFiles,
+		}, nil)
 	})
 	return p.value, p.err
 }
 
-func (a *App) readProject() (project *compose.Project, err error) {
-	f := a.Project
-	o := compose.Options{Files: f.Files, Name: f.Name, Profiles: f.Profiles, EnvFiles: f.EnvFiles, Discovered: len(f.Files) == 0}
-	o.Sources = a.ProjectFiles(filepath.Dir(cmp.Or(f.Files...)), Consent{})
-
-	// A regular file outside the project is read, but an error must not quote it.
-	usesOutside := false
-	o.Sources.Consent = func(path string) error {
-		usesOutside = true
-		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
-			return fs.ErrInvalid
-		}
-		return nil
-	}
-
-	if o.Discovered {
-		o.Files, err = compose.DefaultFiles(f.EnvFiles, o.Sources)
-	} else if slices.Contains(o.Files, "-") {
-		o.Input, err = a.ReadInput("-")
-	}
-	if err == nil && len(o.Files) > 0 {
-		project, err = compose.Open(o)
-	}
+// FindProject is like [App.LoadProject] for a command that needs only names. It never asks for consent.
+func (a *App) FindProject(o compose.Options, allowed []string) (LocalProject, error) {
+	o.NamesOnly = true
+	file, err := a.LoadProject(o, allowed)
+	outside, isOutside := errors.AsType[*ConsentError](err)
 
 	switch {
+	case file != nil:
+		return ProjectOf(file), nil
 	case err == nil:
-		return project, nil
-	case o.Discovered && f.Name != "": // the name is enough, and the file here may belong to another project
-		return nil, nil
-	case usesOutside:
-		return nil, exit.Errorf(exit.Usage, "the project cannot be read: see `colloid config`")
+	case o.Name != "" && len(o.Files) == 0: // the name is enough, and the file here may belong to another project
+	case o.Name != "" && isOutside:
+		a.Talk("warning: the Compose file is not read, because it uses %s, so all services of %s count", outside.Path, o.Name)
+	case isOutside:
+		text := fmt.Sprintf("the project's names depend on %s, which is outside the project\n  Repeat the command with -p PROJECT.", outside.Path)
+		return LocalProject{}, &exit.Error{Code: exit.Usage, Lines: []string{output.Message(text)}, Cause: err}
+	default:
+		return LocalProject{}, exit.Errorf(exit.Usage, "%w", err)
 	}
-	return nil, exit.Errorf(exit.Usage, "%w", err)
+	return ProjectNamed(cmp.Or(o.Name, a.Variable("COMPOSE_PROJECT_NAME"))), nil
+}
+
+// LoadProject loads o.Files, or else the files that Docker Compose would find. It returns nil if there are none. A file outside
+// the project is read only if it is at or below one of the allowed paths, or if the operator consents.
+func (a *App) LoadProject(o compose.Options, allowed []string) (_ *compose.Project, err error) {
+	consent := Consent{Paths: allowed, MayAsk: !o.NamesOnly}
+	if len(o.Files) == 0 {
+		o.Sources = a.ProjectFiles(cmp.Or(o.Directory, "."), consent)
+		o.Discovered = os.Getenv("COMPOSE_FILE") == ""
+		o.Files, err = compose.DefaultFiles(o)
+		if err != nil || len(o.Files) == 0 {
+			return nil, err
+		}
+	}
+
+	if slices.Contains(o.Files, "-") {
+		consent.MayAsk = false
+		o.Input, err = a.ReadInput("-")
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	// The project is where its file is. Another o.Directory gives it no access to that directory.
+	if !o.Discovered {
+		o.Sources = a.ProjectFiles(filepath.Dir(o.Files[0]), consent)
+	}
+	return compose.Open(o)
 }
 
 // NeedProject is like LocalProject, but fails if there is no project.
@@ -147,7 +194,7 @@ func (s *Session) Qualify(name string) string {
 	}
 
 	project, err := s.App.LocalProject()
-	if err != nil {
+	if err != nil && (!lacksConsent(err) || !s.App.project.hasFlags) { // otherwise Keys refuses
 		s.App.TalkOnce("warning: cannot tell whether %s is a service: %v", name, err)
 	}
 	if err != nil || project.Name == "" {
@@ -166,6 +213,40 @@ func (s *Session) Qualify(name string) string {
 	return name
 }
 
+func lacksConsent(err error) bool { return errors.As(err, new(*ConsentError)) }
+
+// Keys returns the keys that a name selects: the key itself, "spread.web" for the shorthand "web", or else the
+// workloads of the project with that name. Without an error, there is at least one.
+func (s *Session) Keys(name string) ([]string, error) {
+	if isWorkload(name) {
+		return s.keys(name, nil)
+	}
+
+	project, err := s.App.LocalProject()
+	if lacksConsent(err) && s.App.project.hasFlags {
+		return nil, err
+	}
+
+	if full := s.Qualify(name); full != name {
+		return s.keys(full, &project)
+	}
+	return s.keys(name, nil)
+}
+
+// checkService fails if the workload with the name of one of the project's services belongs to another project.
+func (p LocalProject) checkService(stored *Stored) error {
+	for _, spec := range SpecsIn(stored) {
+		if spec.Project != "" && spec.Project != p.Name {
+			return exit.Errorf(exit.Usage, "%s belongs to the project %s, and not to %s\n  Select its project with -p %[2]s.",
+				NameOf(stored.Key), spec.WrittenProject(), p.Spelling)
+		}
+		if err := p.CheckSpelling(spec); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // isMember reports whether a project has a workload with a name. The caller's own request reports a problem with the host.
 func (s *Session) isMember(project, name string) bool {
 	return slices.ContainsFunc(WorkloadKinds, func(kind workload.Kind) bool {
@@ -182,7 +263,7 @@ func (s *Session) Select(names []string) (all []string, err error) {
 			return nil, err
 		}
 
-		all, err = s.Members(project.Name)
+		all, err = s.Members(project)
 		if err == nil && len(all) == 0 {
 			err = NotDeployed(project.Name)
 		}
@@ -202,17 +283,24 @@ func (s *Session) Select(names []string) (all []string, err error) {
 }
 
 // Members returns the keys of a project's workloads, sorted. The jobs of `colloid run` are not among them.
-func (s *Session) Members(project string) (keys []string, err error) {
+func (s *Session) Members(project LocalProject) (keys []string, err error) {
 	registers, err := s.ReadAll()
 	if err != nil {
 		return nil, err
 	}
 
-	isMember := func(spec *workload.Spec) bool { return spec.Project == project && spec.Client == "" }
+	isMember := func(spec *workload.Spec) bool { return spec.Project == project.Name && spec.Client == "" }
 	for _, stored := range registers.All() {
-		if slices.ContainsFunc(SpecsIn(stored), isMember) {
-			keys = append(keys, stored.Key)
+		specs := SpecsIn(stored)
+		at := slices.IndexFunc(specs, isMember)
+		if at < 0 {
+			continue
 		}
+
+		if err := project.CheckSpelling(specs[at]); err != nil {
+			return nil, err
+		}
+		keys = append(keys, stored.Key)
 	}
 
 	slices.Sort(keys)

@@ -127,6 +127,14 @@ func (r *Registers) Operator() (o trust.Operator) {
 	return o
 }
 
+// Operators returns all entries of the roster, if there is one.
+func (r *Registers) Operators() []trust.Operator {
+	if r.verified == nil {
+		return nil
+	}
+	return r.verified.Operators()
+}
+
 // Statement returns the encoded statement that has signed a present value of a key, or nil.
 func (r *Registers) Statement(key string, value []byte) []byte {
 	if r.verified == nil {

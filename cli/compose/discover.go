@@ -2,23 +2,24 @@ package compose
 
 import (
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/compose-spec/compose-go/v2/cli"
-
-	"colloid.net/cli/filetree"
 )
 
 // DefaultFiles returns the files that docker compose reads without -f: those in COMPOSE_FILE, or else the Compose file
-// of the working directory and its override file. It does not search parent directories, and returns nil if there is none.
-func DefaultFiles(envFiles []string, sources *filetree.Project) ([]string, error) {
+// of the project directory and its override file. It does not search parent directories, and returns nil if there is none.
+func DefaultFiles(o Options) ([]string, error) {
 	exists := func(name string) bool {
-		_, err := os.Stat(name)
+		_, err := os.Stat(filepath.Join(o.Directory, name))
 		return err == nil
 	}
 
-	admit := (&Project{files: sources}).admitNamed(Options{EnvFiles: envFiles})
-	steps := []cli.ProjectOptionsFn{cli.WithOsEnv, cli.WithEnvFiles(envFiles...), admit, cli.WithDotEnv, cli.WithConfigFileEnv}
+	admit := (&Project{files: o.Sources}).admitNamed(o)
+	steps := []cli.ProjectOptionsFn{
+		cli.WithWorkingDirectory(o.Directory), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...), admit, cli.WithDotEnv, cli.WithConfigFileEnv,
+	}
 	if slices.ContainsFunc(cli.DefaultFileNames, exists) {
 		steps = append(steps, cli.WithDefaultConfigPath)
 	} else if os.Getenv("COMPOSE_FILE") == "" {
@@ -31,4 +32,15 @@ func DefaultFiles(envFiles []string, sources *filetree.Project) ([]string, error
 	}
 
 	return options.ConfigPaths, nil
+}
+
+// WithOverride returns a Compose file and, if Docker Compose would find that file by itself, its override file.
+func WithOverride(file string) []string {
+	for _, name := range cli.DefaultOverrideFileNames {
+		override := filepath.Join(filepath.Dir(file), name)
+		if isFile(override) && slices.Contains(cli.DefaultFileNames, filepath.Base(file)) {
+			return []string{file, override}
+		}
+	}
+	return []string{file}
 }

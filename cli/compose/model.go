@@ -9,6 +9,12 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 )
 
+// Model returns the enabled part of the project, in which all paths are absolute.
+func (p *Project) Model() *types.Project { return p.model }
+
+// IsWrittenAbsolute reports whether the files name the source of a bind mount by its absolute path.
+func (p *Project) IsWrittenAbsolute(source string) bool { return p.absolute[source] }
+
 // Services returns the names of the enabled services, dependencies first.
 func (p *Project) Services() []string { return p.dependencyOrder() }
 

@@ -270,7 +270,7 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 	p := s.project
 	if listed("docker.sock podman.sock", filepath.Base(m.Source)) || filepath.Base(m.Target) == "docker.sock" {
 		return fmt.Errorf("there is no Docker socket; remove `%s:%s` if the service works without it. Colloid has `ingress` "+
-			"for routes, `schedule` for jobs, `apply --pull` for updates, and a web console", m.Source, m.Target)
+			"for routes, `schedule` for jobs, `pull` for updates, and a web console", m.Source, m.Target)
 	}
 	if p.isOnHost(m.Source) {
 		return s.hostPath(m)

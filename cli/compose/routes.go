@@ -9,6 +9,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
 )
 
@@ -93,7 +94,17 @@ func (s *service) nameGuardWorkloads(line string) string {
 var (
 	caddySite     = regexp.MustCompile(`^caddy(_\d+)?$`)
 	caddyUpstream = regexp.MustCompile(`upstreams\D*(\d+)`)
+	caddyLogin    = regexp.MustCompile(`^caddy(_\d+)?\..*(basic_?auth|forward_auth)`)
 )
+
+// checkCaddyLogin refuses routes without any login in place of labels for caddy-docker-proxy that have one.
+func (s *service) checkCaddyLogin(routes []workload.Ingress) {
+	labels := sorted(labelsOf(s.ServiceConfig))
+	at := slices.IndexFunc(labels, caddyLogin.MatchString)
+	if at >= 0 && len(routes) > 0 && !slices.ContainsFunc(routes, workload.Ingress.HasLogin) {
+		s.fail("labels", "%s asks for a login, but no ingress line does; add auth= or forward_auth=\n  %s", labels[at], removalWarning)
+	}
+}
 
 // caddyRoutes reads the labels of caddy-docker-proxy.
 func caddyRoutes(labels map[string]string) (routes []route) {

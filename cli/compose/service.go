@@ -19,7 +19,7 @@ const healthDefault = types.Duration(30 * time.Second)
 func (s *service) translate() {
 	s.project.checkKeys("service "+s.Name, "", withoutTraefik(s.ServiceConfig), serviceSupport)
 	s.Deploy = cmp.Or(s.Deploy, &types.DeployConfig{})
-	s.put("name", "project", s.project.Name)
+	s.put("name", "project", slices.Compact([]string{s.project.Name, s.project.Spelling})...)
 	s.put("name", "docker_compatible", "true")
 	s.program()
 	s.networks()

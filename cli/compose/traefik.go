@@ -97,20 +97,26 @@ var convertibleLabel = regexp.MustCompile(`(?is)^(` + strings.Join([]string{
 	`http\.middlewares\.[\w-]+\.redirectscheme\.(scheme=https|permanent=(true|false)|port=443)`,
 }, "|") + `)$`)
 
-// traefik adds the routes of the service's labels.
-func (s *service) traefik() {
-	labels := traefikLabelsOf(s.ServiceConfig)
-	isOptedIn, hasOwnRoutes := s.project.entryPoints != nil, s.native()["ingress"] != nil
+const nameEntryPoints = "name your entry points at the top level of the file, as in " + entryPointsExample +
+	"; the middlewares that an entry point has in Traefik's own configuration are NOT converted"
 
-	switch {
-	case len(labels) == 0 || strings.EqualFold(labels["enable"], "false"):
-	case hasOwnRoutes && isOptedIn:
-		s.checkReplacedRouters(labels)
-	case hasOwnRoutes:
-		s.warn("labels", "has no effect: the service's ingress lines take the place of its labels for Traefik")
-	case !isOptedIn:
-		s.warn("labels", "no proxy reads this, so the service has no URL; to convert Traefik's labels, name your entry points "+
-			"at the top level of the file, as in %s", entryPointsExample)
+// activeLabels returns the service's labels for Traefik, unless they turn Traefik off.
+func (s *service) activeLabels() traefikLabels {
+	labels := traefikLabelsOf(s.ServiceConfig)
+	if strings.EqualFold(labels["enable"], "false") {
+		return nil
+	}
+	return labels
+}
+
+// traefik writes the ingress lines for the service's labels, unless the operator has. checkRouters judges both kinds.
+func (s *service) traefik() {
+	switch labels := s.activeLabels(); {
+	case len(labels) == 0:
+	case s.native()["ingress"] != nil:
+		s.warn("labels", "the service's ingress lines take the place of its labels for Traefik, whose middlewares do not run")
+	case s.project.entryPoints == nil:
+		s.warn("labels", "no proxy reads this, so the service has no URL; to convert Traefik's labels, %s", nameEntryPoints)
 	case labels["enable"] == "":
 		s.fail("labels", "add traefik.enable=true or traefik.enable=false, because the labels do not show whether Traefik serves this service")
 	default:
@@ -119,33 +125,8 @@ func (s *service) traefik() {
 }
 
 func (s *service) failLabel(key string, cause any) {
-	s.fail("labels", "traefik.%s: %v; change that, or write the service's routes as ingress lines under %s", key, cause, extension)
-}
-
-// checkReplacedRouters makes sure that the ingress lines which take the place of a service's labels leave none of its sites to
-// another route.
-func (s *service) checkReplacedRouters(labels traefikLabels) {
-	lines, isList := s.native()["ingress"].([]any)
-	if !isList {
-		lines = []any{s.native()["ingress"]}
-	}
-
-	isWritten := map[string]bool{}
-	for _, line := range lines {
-		name, _, _ := strings.Cut(strings.TrimSpace(fmt.Sprint(line)), " ")
-		isWritten[strings.TrimSuffix(name, "/")] = true
-	}
-
-	s.warn("labels", "has no effect: the service's ingress lines take the place of its labels for Traefik, middlewares included")
-	for _, router := range labels.names("routers") {
-		sites, err := parseTraefikRule(labels.ofRouter(router, "rule"))
-		if err != nil || slices.ContainsFunc(sites, func(at site) bool { return !isWritten[at.String()] }) {
-			s.fail("labels", "the ingress lines do not match Traefik's router %s; add the missing lines, or remove its labels", router)
-		}
-		for _, at := range sites {
-			s.warnOfPrefix(at)
-		}
-	}
+	s.fail("labels", "traefik.%s: %v\n  Change that, or write the service's routes, with their guards, as ingress lines under %s. %s",
+		key, cause, extension, removalWarning)
 }
 
 // convertedRoute is what a router does with one of its sites.
@@ -165,40 +146,22 @@ func (s *service) convertRouters(labels traefikLabels) {
 	}
 
 	routes := map[site]convertedRoute{}
-	var redirects []string
-	for _, router := range labels.names("routers") {
-		onlyRedirects, err := s.onlyRedirects(labels, router)
-		if onlyRedirects {
-			redirects = append(redirects, router)
-		} else if err == nil {
-			err = s.addRouter(routes, labels, router)
+	all := s.routersOf(labels)
+	for _, r := range all {
+		if r.onlyRedirects {
+			continue
 		}
-		if err != nil {
-			s.failLabel("http.routers."+router, err)
+		if err := s.addRouter(routes, labels, r); err != nil {
+			s.failLabel("http.routers."+r.name, err)
 		}
 	}
 
 	// The edge redirects to HTTPS by itself. After a failure, a missing route would only be its consequence.
-	for _, router := range redirects {
-		if err := checkRedirect(routes, labels.ofRouter(router, "rule")); err != nil && len(s.project.problems) == 0 {
-			s.failLabel("http.routers."+router, err)
+	for _, r := range all {
+		if err := checkRedirect(routes, r); err != nil && r.onlyRedirects && len(s.project.problems) == 0 {
+			s.failLabel("http.routers."+r.name, err)
 		}
 	}
-}
-
-// onlyRedirects reports whether a router sends all its requests to HTTPS. It fails if the router has any other middleware.
-func (s *service) onlyRedirects(labels traefikLabels, router string) (bool, error) {
-	middlewares := splitList(labels.ofRouter(router, "middlewares"))
-	for _, name := range middlewares {
-		key := "http.middlewares." + localName(name) + ".redirectscheme.scheme"
-		definesIt := func(service string) bool { return traefikLabelsOf(s.project.model.Services[service])[key] == "https" }
-		if !slices.ContainsFunc(sorted(s.project.model.Services), definesIt) {
-			return false, fmt.Errorf("the middleware %s may guard the site, because this project does not define it as a redirect to HTTPS", name)
-		}
-	}
-
-	hasTLS := strings.EqualFold(labels.ofRouter(router, "tls"), "true") || labels.ofRouter(router, "tls.certresolver") != ""
-	return len(middlewares) > 0 && !hasTLS, nil
 }
 
 // localName returns the name under which labels define a middleware or a service. That of another provider matches no label.
@@ -206,9 +169,8 @@ func localName(reference string) string {
 	return strings.TrimSuffix(strings.TrimSuffix(strings.ToLower(reference), "@docker"), "@swarm")
 }
 
-func checkRedirect(routes map[site]convertedRoute, rule string) error {
-	sites, err := parseTraefikRule(rule)
-	for _, from := range sites {
+func checkRedirect(routes map[site]convertedRoute, r router) error {
+	for _, from := range r.sites {
 		isTarget := func(to site) bool {
 			return strings.HasPrefix(to.String()+"/", from.String()+"/") && routes[to].tls != "tls=none"
 		}
@@ -216,29 +178,25 @@ func checkRedirect(routes map[site]convertedRoute, rule string) error {
 			return fmt.Errorf("it redirects to https://%s, for which the service has no router", from)
 		}
 	}
-	return err
+	return nil
 }
 
-func (s *service) addRouter(routes map[site]convertedRoute, labels traefikLabels, router string) error {
-	sites, err := parseTraefikRule(labels.ofRouter(router, "rule"))
+func (s *service) addRouter(routes map[site]convertedRoute, labels traefikLabels, r router) error {
+	entry, err := s.project.entryPointOf(r.entryPoints)
 	if err != nil {
 		return err
 	}
-	entry, err := s.project.entryPointOf(splitList(labels.ofRouter(router, "entrypoints")))
-	if err != nil {
-		return err
-	}
-	port, err := s.portOfRouter(labels, router)
+	port, err := s.portOfRouter(labels, r.name)
 	if err != nil {
 		return err
 	}
 
 	// Without the label, the entry point may have TLS. HTTPS is the safe guess.
-	if strings.EqualFold(labels.ofRouter(router, "tls"), "false") {
+	if strings.EqualFold(labels.ofRouter(r.name, "tls"), "false") {
 		entry.tls = "tls=none"
 	}
 
-	for _, at := range sites {
+	for _, at := range r.sites {
 		route := convertedRoute{entry, port}
 		if route.tls == "" && isPrivateName(at.host) {
 			route.tls = "tls=local"
@@ -250,7 +208,6 @@ func (s *service) addRouter(routes map[site]convertedRoute, labels traefikLabels
 		routes[at] = route
 		line := s.nameGuardWorkloads(fmt.Sprintf("%s port=%s %s %s", at, port, route.tls, route.allow))
 		s.put("labels", "ingress", strings.Fields(line)...)
-		s.warnOfPrefix(at)
 	}
 	return nil
 }
@@ -258,7 +215,8 @@ func (s *service) addRouter(routes map[site]convertedRoute, labels traefikLabels
 // warnOfPrefix names the requests that Traefik's router matches, but that a route leaves to another.
 func (s *service) warnOfPrefix(at site) {
 	if at.path != "" {
-		s.warn("labels", "unlike PathPrefix, the route %s matches whole segments, so it NEITHER SERVES NOR GUARDS paths such as %s.php; "+
+		s.warn("labels", "unlike PathPrefix, the route %s matches whole segments, so it NEITHER SERVES NOR GUARDS longer names such as %s-old, "+
+			"which stay open if another route serves them; beside a guarded route, the edge refuses only extensions, as in %[2]s.php; "+
 			"give those paths routes of their own", at, at.path)
 	}
 }
@@ -278,7 +236,7 @@ func (p *Project) entryPointOf(names []string) (entryPoint, error) {
 	case 1:
 		return found[0], nil
 	}
-	return entryPoint{}, errors.New("it is on several entry points whose options differ")
+	return entryPoint{}, errors.New("it is on several entry points whose options differ, and its label entrypoints must choose between them")
 }
 
 func (s *service) portOfRouter(labels traefikLabels, router string) (string, error) {

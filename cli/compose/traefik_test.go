@@ -94,6 +94,56 @@ func TestTraefikNeedsTheOperatorsWord(t *testing.T) {
 	}
 }
 
+func TestIngressLinesKeepTheProtectionOfTraefiksRouters(t *testing.T) {
+	const (
+		public   = adminRouter + "routers.b.entrypoints=https "
+		internal = adminRouter + "routers.b.entrypoints=lan "
+		password = public + "routers.b.middlewares=pw middlewares.pw.basicauth.users=a:b "
+		chained  = public + "routers.b.middlewares=all middlewares.all.chain.middlewares=all,sso middlewares.sso.forwardauth.address=a "
+		login    = "forward_auth=sso:80/"
+	)
+
+	for _, c := range []struct{ optIn, labels, options, want string }{
+		{"", public, "", "name your entry points"},
+		{"", password, login, "name your entry points"},
+		{optIn, adminRouter + "routers.b.entrypoints=vpn", "", "not listed"},
+		{optIn, public, "", ""},
+
+		{optIn, internal, "", "allow=10.1.0.0/16"},
+		{optIn, internal, "allow=10.0.0.0/8", "allow=10.1.0.0/16"},
+		{optIn, internal, "header.X=allow=10.1.0.0/16", "allow=10.1.0.0/16"},
+		{optIn, internal + "routers.b.middlewares=tls middlewares.tls.redirectscheme.scheme=https", "", "allow=10.1.0.0/16"},
+		{optIn, internal, "allow=10.1.2.0/24", ""},
+
+		{optIn, password, "", "removes its protection"},
+		{optIn, password, "allow=10.1.0.0/16", "asks for a login"},
+		{optIn, chained, "allow=10.1.0.0/16", "asks for a login"},
+		{optIn, password, login + ", a.example/admin/users port=80", "a.example/admin/users"},
+		{optIn, password, login + ", a.example/admin.php port=80", "a.example/admin.php"},
+		{optIn, password, login, ""},
+
+		{optIn, public + "routers.b.middlewares=other@file", "", "may guard"},
+		{optIn, public + "routers.b.tls.options=mtls@file", "", "may guard"},
+		{optIn, public + "routers.b.middlewares=other@file", "allow=10.1.0.0/16", ""},
+		{optIn, redirect + "routers.b.rule=Host('a.example')", "", ""},
+	} {
+		lines := "x-colloid: {ingress: [a.example port=80, a.example/admin port=80 " + c.options + "]},"
+		_, _, problems := convert(t, behindTraefik(c.optIn, lines, strings.Fields(c.labels)...), nil)
+		if !strings.Contains(problems, c.want) || (c.want == "") != (problems == "") {
+			t.Errorf("%s with %q: got %q, want %q", c.labels, c.options, problems, c.want)
+		}
+	}
+}
+
+func TestIngressLinesKeepTheLoginOfCaddysLabels(t *testing.T) {
+	const file = "services: {web: {image: a, labels: {caddy: a.example, caddy.basic_auth.bob: x}, x-colloid: {ingress: a.example port=80 %s}}}"
+	for options, isRefused := range map[string]bool{"": true, "forward_auth=sso:80/": false} {
+		if _, _, problems := convert(t, fmt.Sprintf(file, options), nil); (problems != "") != isRefused {
+			t.Errorf("with %q: got %q", options, problems)
+		}
+	}
+}
+
 func FuzzTraefikRule(f *testing.F) {
 	f.Add("Host(`a.example`) && (PathPrefix(`/api`) || PathPrefix(`/ws`))")
 	f.Fuzz(func(t *testing.T, rule string) {

@@ -36,12 +36,16 @@ func Prepare(s *client.Session, goal plan.Goal) (*Change, error) {
 		return nil, err
 	}
 	if err := c.Refusal(); err != nil {
+		_ = c.adviseOnConflicts() // the refusal decides the exit status
 		return nil, err
 	}
 
 	// The hosts still check each forced write when it is made, and by then the earlier ones may have made way for it. A restore
 	// cannot take that chance, because it stops the project first.
 	if goal.Force && !goal.RestoresData && goal.CopyOf == "" {
+		if err := c.checkAddresses(); err != nil {
+			s.App.TalkGrouped([]string{"warning: --force overrides this: " + err.Error()})
+		}
 		return c, nil
 	}
 	return c, c.validate()
@@ -87,7 +91,11 @@ func (c *Change) validate() error {
 			return err
 		}
 	}
+	return c.checkAddresses()
+}
 
+// checkAddresses fails if another machine answers for a new virtual IP address.
+func (c *Change) checkAddresses() error {
 	addresses := strings.Join(c.NewAddresses(), " ")
 	if addresses == "" {
 		return nil

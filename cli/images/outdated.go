@@ -128,6 +128,6 @@ func (r *tagReport) print(a *client.App, format client.OutputFormat) error {
 		return err
 	}
 
-	a.Talk("to update a project, run `colloid apply --pull` beside its file")
+	a.Talk("to update a project, run `colloid up -d --pull always` beside its file")
 	return nil
 }

@@ -24,13 +24,13 @@ var databaseChecks = map[string]string{
 func healthCheck(spec *workload.Spec, _ []string) any { return spec.Health.Kind }
 
 // adviseOnDatabase suggests the Compose settings with which the edges know when a site's database works.
-func adviseOnDatabase(p *planner, database *Step) []string {
+func adviseOnDatabase(j *judge, database *Step) []string {
 	repository, _, _ := strings.Cut(path.Base(database.Spec.Image), "@")
 	repository, _, _ = strings.Cut(repository, ":")
 	check, project := databaseChecks[repository], database.Spec.Project
 	isServer := check != "" && !database.Spec.Job && database.Spec.WritesData()
 	isRouted := func(st *Step) bool { return st.Spec.Project == project && len(st.Spec.Ingress) > 0 }
-	if !isServer || !database.Spec.DockerCompatible || !slices.ContainsFunc(p.Steps, isRouted) {
+	if !isServer || !database.Spec.DockerCompatible || !slices.ContainsFunc(j.Steps, isRouted) {
 		return nil
 	}
 
@@ -39,7 +39,7 @@ func adviseOnDatabase(p *planner, database *Step) []string {
 	if database.Spec.Health.Kind == workload.HealthDefault {
 		remedy += fmt.Sprintf("\n  add to %s: healthcheck: {test: %s, interval: 2s, start_period: 2m}", service, check)
 	}
-	if !slices.ContainsFunc(dependantsOf(database, p.Steps), isRouted) {
+	if !slices.ContainsFunc(dependantsOf(database, j.Steps), isRouted) {
 		remedy += fmt.Sprintf("\n  add to the services that use it: depends_on: {%s: {condition: service_healthy}}", service)
 	}
 

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"colloid.net/internal/cmdline"
@@ -54,7 +53,7 @@ func (p *planner) findReplaced(d Desired) string {
 	}
 
 	// A native file names the kind, so there the workload is another one. Writing it would leave two with one name.
-	old := p.before[other]
+	old := p.view.Workloads[other].latest()
 	isInProject := old != nil && old.ProjectName(other) == d.Spec.ProjectName(d.Key)
 	if isInProject && (d.Origin == FromCompose || d.Origin == FromCluster) {
 		return other
@@ -141,35 +140,33 @@ func limits(spec *workload.Spec, _ []string) any {
 func (p *planner) locatePaths(st *Step) {
 	for i, m := range st.Spec.HostMounts {
 		if m.Host != "" && m.Cell == 0 {
-			st.Spec.HostMounts[i].Cell = p.cellOfPath(m, p.replaced(st))
+			st.Spec.HostMounts[i].Cell = p.cellOfPath(st, m)
 		}
 	}
 }
 
 // cellOfPath returns the value of HostMount.Cell for a mount of a workload.
-func (p *planner) cellOfPath(m workload.HostMount, own Stored) uint64 {
-	for _, old := range own.hostMounts() {
+func (p *planner) cellOfPath(st *Step, m workload.HostMount) uint64 {
+	for _, old := range p.replaced(st).hostMounts() {
 		if old.Host == m.Host && old.Path == m.Path {
 			return old.Cell
 		}
 	}
 
-	// A new service or a one-off job must not create the directory for which another workload waits.
+	// A new service or a one-off job must not create the directory for which another service of its project waits.
 	for _, key := range slices.Sorted(maps.Keys(p.view.Workloads)) {
-		for _, old := range p.view.Workloads[key].hostMounts() {
-			if old.Host == m.Host && workload.IsWithin(m.Path, old.Path) {
-				return old.Cell
+		for _, spec := range p.view.Workloads[key].Specs {
+			at := slices.IndexFunc(spec.HostMounts, func(old workload.HostMount) bool { return contains(old, m) })
+			if at >= 0 && spec.Project == st.Spec.Project {
+				return spec.HostMounts[at].Cell
 			}
 		}
 	}
+	return p.view.cellOf(m.Host)
+}
 
-	for _, cell := range p.view.Status.Cells {
-		if cell.State != api.MemberGone && cell.Hostname == m.Host {
-			id, _ := strconv.ParseUint(cell.ID, 16, 64) // an invalid one is unknown
-			return id
-		}
-	}
-	return 0
+func contains(outer, inner workload.HostMount) bool {
+	return outer.Host == inner.Host && workload.IsWithin(inner.Path, outer.Path)
 }
 
 func (s Stored) hostMounts() (mounts []workload.HostMount) {
@@ -184,12 +181,16 @@ func (p *planner) compare(st *Step) {
 	stored := p.replaced(st)
 	encoded, _ := workload.Encode(st.Spec) // encode reports the error
 
+	if stored.inConflict() && p.goal.Force && p.goal.Resolves == "" {
+		p.overrideConflict(st.Key)
+	}
+
 	switch {
 	case p.goal.Resolves != "":
 		st.Result = Resolved
 	case stored.inConflict() && !p.goal.Force:
 		st.Result = Conflict // choosing among concurrent values would silently discard someone's edit
-		return
+		st.awaitsForce = true
 	case !stored.exists():
 		st.Result = Created
 		st.Changes = workload.Diff(nil, st.revision().Spec)

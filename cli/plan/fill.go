@@ -2,8 +2,6 @@ package plan
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -52,7 +50,7 @@ func (p *planner) chooseAwaitedData(g volumeGroup) {
 func (p *planner) awaitData(st *Step, v *workload.Volume) error {
 	group := st.Spec.VolumeGroup(st.Key, 0)
 	existing := FindVolume(p.view.Status, group)
-	isMounted := inheritMark(v, p.usersOf(st.Spec.GroupName(st.Key)))
+	isMounted := inheritMark(v, p.view.usersOf(st.Spec.GroupName(st.Key)))
 	isNew := existing == nil || !isMounted
 
 	if st.AwaitsImport && isNew {
@@ -103,18 +101,6 @@ func (p *planner) fillOf(group string, source workload.Fill) *Fill {
 	fill := &Fill{Group: group, Source: source}
 	p.Fills = append(p.Fills, fill)
 	return fill
-}
-
-// usersOf returns the stored specs that mount volumes of a group, in the order of their keys.
-func (p *planner) usersOf(group string) (users []*workload.Spec) {
-	for _, key := range slices.Sorted(maps.Keys(p.view.Workloads)) {
-		for _, spec := range p.view.Workloads[key].Specs {
-			if len(spec.Volumes) > 0 && spec.GroupName(key) == group {
-				users = append(users, spec)
-			}
-		}
-	}
-	return users
 }
 
 // inheritMark makes a volume wait for its data if it does so in a user of its group, and reports whether any of them mounts it.

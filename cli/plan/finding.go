@@ -39,6 +39,7 @@ const (
 	CodeDataHidden       Code = "data-hidden"       // a new volume covers an anonymous one
 	CodeDataLeft         Code = "data-left"         // a service may move away from its anonymous volumes
 	CodeHostChanged      Code = "host-changed"      // a path is mounted from another host
+	CodeHostReplaced     Code = "host-replaced"     // another project knows a path from an earlier installation of its host
 	CodeFileReplaced     Code = "file-replaced"     // a directory takes the place of a file
 	CodeUnreadGroup      Code = "unread-group"      // a new volume may have its data elsewhere
 	CodeSecondWriter     Code = "second-writer"     // a one-off job runs a service's program on its data
@@ -83,6 +84,8 @@ type Finding struct {
 	Remedy string
 	// IsRepeated marks a note about a part of a definition that has been deployed before.
 	IsRepeated bool
+	// IsOverridden marks a note that would be a refusal without Goal.Force.
+	IsOverridden bool
 }
 
 // detail separates the lines of a message.

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -16,7 +17,7 @@ type guard struct {
 	// concerns selects the steps. A guard that refuses looks only at changes, so an existing fault blocks no stop.
 	concerns func(*Step) bool
 	// check returns a message for each fault.
-	check func(*planner, *Step) []string
+	check func(*judge, *Step) []string
 	// part is the subject of a note, or nil.
 	part Part
 
@@ -35,6 +36,7 @@ var guards = []guard{
 	{code: CodeMountChanged, level: LevelRefuse, concerns: isRedefined, check: checkMounts, yieldsToForce: true, sparesRestores: true},
 	{code: CodeDataHidden, level: LevelRefuse, concerns: isRedefined, check: checkHiddenData, yieldsToForce: true, sparesRestores: true},
 	{code: CodeHostChanged, level: LevelRefuse, concerns: isRedefined, check: checkHostMounts, yieldsToForce: true, sparesRestores: true},
+	{code: CodeHostReplaced, level: LevelRefuse, concerns: isRedefined, check: checkInstallations, yieldsToForce: true, sparesRestores: true},
 	{code: CodeFileReplaced, level: LevelRefuse, concerns: isRedefined, check: checkFiles, yieldsToForce: true, sparesRestores: true},
 	{code: CodeVIPTarget, level: LevelRefuse, concerns: isRedefined, check: checkTargets, yieldsToForce: true, sparesRestores: true},
 	{code: CodeAuthService, level: LevelRefuse, concerns: isRedefined, check: checkAuthServices, yieldsToForce: true, sparesRestores: true},
@@ -70,7 +72,7 @@ func isRedefined(st *Step) bool { return st.isRedefined }
 
 // isOnlyScaled reports whether a step only adds, removes or replaces instances.
 func isOnlyScaled(st *Step) bool {
-	return isWritten(st) && !st.isRedefined && st.Result != Retried && st.Result != Resolved
+	return (isWritten(st) || st.awaitsForce) && !st.isRedefined && st.Result != Retried && st.Result != Resolved
 }
 
 // Guards returns the codes of all guards.
@@ -81,36 +83,53 @@ func Guards() (codes []Code) {
 	return codes
 }
 
-// judge runs the guards.
-func (p *planner) judge() {
-	p.after = maps.Clone(p.before)
-	for _, d := range p.Deletions {
-		delete(p.after, d.Key)
+// judge runs the guards on a finished plan. Unlike the planner, it sees all projects, and it adds only findings.
+type judge struct {
+	*planner
+	view          *View
+	before, after map[string]*workload.Spec // all workloads, by key
+}
+
+func (j *judge) runAll() {
+	j.before = map[string]*workload.Spec{}
+	for key, stored := range j.view.Workloads {
+		if spec := stored.latest(); spec != nil {
+			j.before[key] = spec
+		}
 	}
-	for _, st := range p.Steps {
+
+	j.after = maps.Clone(j.before)
+	for _, d := range j.Deletions {
+		delete(j.after, d.Key)
+	}
+	for _, st := range j.Steps {
 		if isWritten(st) {
-			delete(p.after, st.Replaces)
-			p.after[st.Key] = st.Spec
+			delete(j.after, st.Replaces)
+			j.after[st.Key] = st.Spec
 		}
 	}
 
 	for _, g := range guards {
-		isForced := g.yieldsToForce && p.goal.Force
-		isSpared := g.sparesRestores && p.goal.RestoresData
-		if !isForced && !isSpared {
-			p.run(g)
+		if isSpared := g.sparesRestores && j.goal.RestoresData; !isSpared {
+			j.run(g)
 		}
 	}
 }
 
-func (p *planner) run(g guard) {
-	for _, st := range p.Steps {
-		if !g.concerns(st) {
+func (j *judge) run(g guard) {
+	for _, st := range j.Steps {
+		// A conflict invites --force, so the operator must see all that this would override.
+		isMoot := st.awaitsForce && g.level != LevelRefuse
+		if isMoot || !g.concerns(st) {
 			continue
 		}
 
-		for _, message := range g.check(p, st) {
-			p.report(Finding{Code: g.code, Level: g.level, Key: st.Key, Text: message, IsRepeated: g.part != nil && st.keeps(g.part)})
+		for _, message := range g.check(j, st) {
+			if g.yieldsToForce && j.goal.Force {
+				j.override(g.code, st.Key, message)
+				continue
+			}
+			j.report(Finding{Code: g.code, Level: g.level, Key: st.Key, Text: message, IsRepeated: g.part != nil && st.keeps(g.part)})
 		}
 	}
 }
@@ -121,8 +140,8 @@ func fault(format string, arguments ...any) []string {
 }
 
 // checkSigned keeps a compromised host from having its own definition signed.
-func checkSigned(p *planner, st *Step) []string {
-	if st.Origin != FromCluster || !p.replaced(st).IsUnsigned {
+func checkSigned(j *judge, st *Step) []string {
+	if st.Origin != FromCluster || !j.replaced(st).IsUnsigned {
 		return nil
 	}
 	return fault("%s: the hosts show no valid signature for its current version\n  Apply it from its file.", st.Name())
@@ -130,25 +149,30 @@ func checkSigned(p *planner, st *Step) []string {
 
 // checkProject keeps a project from overwriting a workload that happens to have the name of one of its services. Only a native
 // file, or the choice between concurrent values, moves a workload to another project.
-func checkProject(_ *planner, st *Step) []string {
+func checkProject(_ *judge, st *Step) []string {
 	isOwn := func(old revision) bool { return old.ProjectName(st.Key) == st.Spec.ProjectName(st.Key) }
 	if st.Origin == FromFile || len(st.previous) == 0 || slices.ContainsFunc(st.previous, isOwn) {
 		return nil
 	}
-	return fault("%s exists outside this project\n  Delete that workload, or deploy the project with another --project-name.", st.Name())
+	return []string{OutsideProject(st.Name())}
+}
+
+// OutsideProject returns the message for a service whose name a workload of another project has.
+func OutsideProject(name string) string {
+	return name + " exists outside this project\n  Rename the service, or deploy the project with another --project-name."
 }
 
 // checkCanStart refuses a step that would have no effect, because the instances that it asks for would wait for a dependency
 // that needs an operator.
-func checkCanStart(p *planner, st *Step) []string {
-	w := p.view.statusOf(st.Key)
+func checkCanStart(j *judge, st *Step) (messages []string) {
+	w := j.view.statusOf(st.Key)
 	if w == nil || !needsFirstStart(w, st) {
 		return nil
 	}
 
-	all := p.view.Status.Workloads
+	all := j.view.Status.Workloads
 	for _, d := range st.Spec.DependsOn {
-		other := FindStep(p.Steps, d.Name)
+		other := FindStep(j.Steps, d.Name)
 		startsToo := other != nil && isWritten(other) && other.Spec.Replicas > 0
 		i := slices.IndexFunc(all, func(w api.WorkloadStatus) bool { return nameOf(w.Key) == d.Name })
 
@@ -156,16 +180,16 @@ func checkCanStart(p *planner, st *Step) []string {
 		case d.Optional || startsToo:
 		case i < 0: // a deploy key does not see other projects
 		case all[i].Stopped:
-			return fault("%s: it would wait for %s, which is stopped\n  First run `%s`.",
-				st.Name(), d.Name, cmdline.Format("colloid start %s", d.Name))
+			messages = append(messages, fmt.Sprintf("%s: it would wait for %s, which is stopped\n  First run `%s`.",
+				st.Name(), d.Name, cmdline.Format("colloid start %s", d.Name)))
 		case all[i].State == api.WorkloadFailed:
-			return fault("%s: it would wait for %s, which has failed\n"+
+			messages = append(messages, fmt.Sprintf("%s: it would wait for %s, which has failed\n"+
 				"  First run that again with `%s`, apply a version that works, or %s.",
-				st.Name(), d.Name, cmdline.Format("colloid restart %s", d.Name), p.view.wayBack(&all[i]))
+				st.Name(), d.Name, cmdline.Format("colloid restart %s", d.Name), j.view.wayBack(&all[i])))
 		}
 	}
 
-	return nil
+	return messages
 }
 
 // needsFirstStart reports whether a step asks for an instance of a revision that has none. Only that waits for
@@ -185,17 +209,17 @@ func needsFirstStart(w *api.WorkloadStatus, st *Step) bool {
 }
 
 // noteUnfinishedUpdate names a stop that `colloid start` cannot undo.
-func noteUnfinishedUpdate(p *planner, st *Step) []string {
-	w := p.view.statusOf(st.Key)
+func noteUnfinishedUpdate(j *judge, st *Step) []string {
+	w := j.view.statusOf(st.Key)
 	if st.Spec.Replicas > 0 || !ServesPreviousRevision(w) || w.WasGood {
 		return nil
 	}
 	return fault("warning: the update of %s is unfinished, so only its new version can start again\n  To go back, %s.",
-		st.Name(), p.view.wayBack(w))
+		st.Name(), j.view.wayBack(w))
 }
 
-func noteRenameGap(p *planner, st *Step) []string {
-	if st.Result != Created || st.Spec.Job || len(p.Deletions) == 0 {
+func noteRenameGap(j *judge, st *Step) []string {
+	if st.Result != Created || st.Spec.Job || len(j.Deletions) == 0 {
 		return nil
 	}
 	return fault("warning: removed services stop at once. If you have renamed a service, it is down until it is ready under its new name")

@@ -13,7 +13,7 @@ import (
 )
 
 // checkMounts requires each writable volume of a service to stay mounted at its path, unless it is removed on purpose.
-func checkMounts(_ *planner, st *Step) []string {
+func checkMounts(_ *judge, st *Step) (messages []string) {
 	for _, old := range st.previous {
 		// Even with --force, a host refuses to move a workload from its data to another group.
 		remedy := "use --force"
@@ -25,13 +25,13 @@ func checkMounts(_ *planner, st *Step) []string {
 			isSame := func(other workload.Volume) bool { return other.Name == v.Name && other.MountPath == v.MountPath }
 			hasData := !old.Job && !v.ReadOnly
 			if hasData && !slices.ContainsFunc(st.Spec.Volumes, isSame) && !slices.Contains(st.removedVolumes(old.Spec), v) {
-				return fault("%s: volume %s would no longer be mounted at %s, so the workload would start without that data\n"+
-					"  Check the volume's name and path, or %s.", st.Name(), v.Name, v.MountPath, remedy)
+				messages = append(messages, fmt.Sprintf("%s: volume %s would no longer be mounted at %s, so the workload would start without that data\n"+
+					"  Check the volume's name and path, or %s.", st.Name(), v.Name, v.MountPath, remedy))
 			}
 		}
 	}
 
-	return nil
+	return messages
 }
 
 // removedVolumes returns the volumes whose line was deleted from a Compose service. A typo cannot do that: it would
@@ -56,7 +56,7 @@ func hasVolume(spec *workload.Spec, name string) bool {
 }
 
 // noteRemovedVolumes names the data that a service will run without.
-func noteRemovedVolumes(_ *planner, st *Step) (messages []string) {
+func noteRemovedVolumes(_ *judge, st *Step) (messages []string) {
 	for _, old := range st.previous {
 		for _, v := range st.removedVolumes(old.Spec) {
 			messages = append(messages, fmt.Sprintf("warning: %s no longer mounts the volume %s at %s; "+
@@ -75,21 +75,21 @@ func (st *Step) anonymousVolumes() (paths []string) {
 }
 
 // checkHiddenData keeps an empty volume from covering the data in an image's VOLUME.
-func checkHiddenData(_ *planner, st *Step) []string {
+func checkHiddenData(_ *judge, st *Step) (messages []string) {
 	for _, path := range st.anonymousVolumes() {
 		covers := func(v workload.Volume) bool { return strings.HasPrefix(path+"/", v.MountPath+"/") }
 		if slices.ContainsFunc(st.Spec.Volumes, covers) {
-			return fault("%s: the new volume would not have the data that is in %.200q now\n"+
-				"  Save what you need with `colloid cp`, and then use --force.", st.Name(), path)
+			messages = append(messages, fmt.Sprintf("%s: the new volume would not have the data that is in %.200q now\n"+
+				"  Save what you need with `colloid cp`, and then use --force.", st.Name(), path))
 		}
 	}
-	return nil
+	return messages
 }
 
 // checkKindChange refuses to place a service anew if that could take it away from the data in its image's VOLUMEs.
-func checkKindChange(p *planner, st *Step) []string {
+func checkKindChange(j *judge, st *Step) []string {
 	paths := st.anonymousVolumes()
-	if st.Replaces == "" || len(paths) == 0 || len(p.view.Status.Cells) <= 1 {
+	if st.Replaces == "" || len(paths) == 0 || len(j.view.Status.Cells) <= 1 {
 		return nil
 	}
 
@@ -98,23 +98,43 @@ func checkKindChange(p *planner, st *Step) []string {
 }
 
 // checkHostMounts refuses to show a service the same path on another host, where it would not find its data.
-func checkHostMounts(p *planner, st *Step) []string {
-	for _, old := range p.replaced(st).hostMounts() {
+func checkHostMounts(j *judge, st *Step) (messages []string) {
+	for _, old := range j.replaced(st).hostMounts() {
 		for _, m := range st.Spec.HostMounts {
 			changesHost := old.Host != "" && m.Host != "" && m.Host != old.Host
 			if m.Target == old.Target && !old.ReadOnly && changesHost {
-				return fault("%s: its data in %s would stay behind on %s\n  Stop it, copy the files to %s, and then use --force.",
-					st.Name(), old.Path, old.Host, m.Host)
+				messages = append(messages, fmt.Sprintf("%s: its data in %s would stay behind on %s\n  Stop it, copy the files to %s, and then use --force.",
+					st.Name(), old.Path, old.Host, m.Host))
 			}
 		}
 	}
-	return nil
+	return messages
+}
+
+// checkInstallations refuses a new mount of a path for which another project waits, because its host has been reinstalled. The
+// host would create an empty directory there.
+func checkInstallations(j *judge, st *Step) (messages []string) {
+	for _, m := range st.Spec.HostMounts {
+		isSame := func(old workload.HostMount) bool { return old.Host == m.Host && old.Path == m.Path }
+		if m.Host == "" || m.Cell != j.view.cellOf(m.Host) || slices.ContainsFunc(j.replaced(st).hostMounts(), isSame) {
+			continue
+		}
+
+		isEarlier := func(old workload.HostMount) bool { return contains(old, m) && old.Cell != 0 && old.Cell != m.Cell }
+		for _, key := range slices.Sorted(maps.Keys(j.before)) {
+			if slices.ContainsFunc(j.before[key].HostMounts, isEarlier) {
+				messages = append(messages, fmt.Sprintf("%s: %s may be empty, because %s has mounted it from an earlier installation of %s\n"+
+					"  Put the data back on that host, and then use --force.", st.Name(), m.Path, nameOf(key), m.Host))
+			}
+		}
+	}
+	return messages
 }
 
 // checkHostNames requires the host of each path to be exactly one member.
-func checkHostNames(p *planner, st *Step) []string {
+func checkHostNames(j *judge, st *Step) []string {
 	counts := map[string]int{}
-	for _, cell := range p.view.Status.Cells {
+	for _, cell := range j.view.Status.Cells {
 		if cell.State != api.MemberGone {
 			counts[cell.Hostname]++
 		}
@@ -131,7 +151,7 @@ func checkHostNames(p *planner, st *Step) []string {
 
 // checkFiles keeps a directory from taking the place of a file. That happens if the source of a bind mount is missing on the
 // operator's machine.
-func checkFiles(_ *planner, st *Step) []string {
+func checkFiles(_ *judge, st *Step) (messages []string) {
 	for _, v := range st.Spec.Volumes {
 		source, hasSource := st.Sources[v.Name]
 		if !hasSource || source.IsOnHost || source.IsLocalFile {
@@ -140,30 +160,30 @@ func checkFiles(_ *planner, st *Step) []string {
 
 		isFile := func(name string) bool { return withoutDetails(name) == "file "+v.MountPath }
 		if slices.ContainsFunc(st.previous, func(old revision) bool { return slices.ContainsFunc(old.sealed, isFile) }) {
-			return fault("%s: the file %s would become a directory, because %s is not a file on this machine\n"+
-				"  Provide it, or use --force.", st.Name(), v.MountPath, source.Directory)
+			messages = append(messages, fmt.Sprintf("%s: the file %s would become a directory, because %s is not a file on this machine\n"+
+				"  Provide it, or use --force.", st.Name(), v.MountPath, source.Directory))
 		}
 	}
 
-	return nil
+	return messages
 }
 
 // checkUnreadGroups refuses to create a group while its data may be in one that could not be read and that no workload uses.
-func checkUnreadGroups(p *planner, st *Step) []string {
-	unused := slices.DeleteFunc(slices.Clone(st.UnreadGroups), func(group string) bool { return len(p.usersOf(group)) > 0 })
+func checkUnreadGroups(j *judge, st *Step) []string {
+	unused := slices.DeleteFunc(slices.Clone(st.UnreadGroups), func(group string) bool { return len(j.view.usersOf(group)) > 0 })
 	if len(unused) == 0 {
 		return nil
 	}
 
 	return fault("%s would start on a new volume, but its data may be in an unused group of the project: %s\n"+
-		"  To continue with that data, add `x-colloid: {group: %s}` to the service. To start empty, use `apply --force`.",
+		"  To continue with that data, add `x-colloid: {group: %s}` to the service. To start empty, deploy with --force.",
 		st.Name(), strings.Join(unused, ", "), unused[0])
 }
 
 // checkSecondWriter refuses a job that runs a service's program while that service writes to the same data. The lock files of
 // databases do not keep a second copy out, because both have the same process ID in their containers.
-func checkSecondWriter(p *planner, st *Step) []string {
-	service := p.view.statusOf(st.Duplicates)
+func checkSecondWriter(j *judge, st *Step) []string {
+	service := j.view.statusOf(st.Duplicates)
 	if st.Duplicates == "" || service == nil || len(service.Instances) == 0 || !st.Spec.WritesData() {
 		return nil
 	}
@@ -179,9 +199,9 @@ func checkSecondWriter(p *planner, st *Step) []string {
 }
 
 // checkOrphans refuses to start a new workload on a volume to which an orphan still writes, as when a service has been renamed.
-func checkOrphans(p *planner, st *Step) []string {
-	for _, key := range p.goal.Orphans {
-		if slices.ContainsFunc(p.view.Workloads[key].Specs, func(old *workload.Spec) bool { return st.inheritsVolume(key, old) }) {
+func checkOrphans(j *judge, st *Step) []string {
+	for _, key := range j.goal.Orphans {
+		if slices.ContainsFunc(j.view.Workloads[key].Specs, func(old *workload.Spec) bool { return st.inheritsVolume(key, old) }) {
 			return fault("%s is no longer in the project, but writes to a volume that a new service mounts\n"+
 				"  Deploy with --remove-orphans to stop the old service first.", nameOf(key))
 		}
@@ -206,13 +226,13 @@ func (st *Step) inheritsVolume(key string, other *workload.Spec) bool {
 }
 
 // checkImportsAreIdle refuses to import a path to which a workload still writes, because its later writes would be lost.
-func checkImportsAreIdle(p *planner, st *Step) (messages []string) {
+func checkImportsAreIdle(j *judge, st *Step) (messages []string) {
 	for _, old := range st.previous {
 		for _, path := range old.Unreplicated() {
 			imports := func(fill *Fill) bool {
 				return fill.Source.IsOnHost && fill.IsNew && workload.IsWithin(path, fill.Source.Directory)
 			}
-			if old.Replicas > 0 && slices.ContainsFunc(p.Fills, imports) {
+			if old.Replicas > 0 && slices.ContainsFunc(j.Fills, imports) {
 				messages = append(messages, fmt.Sprintf("%s still writes to %s\n  Run `%s` first.",
 					st.Name(), path, cmdline.Format("colloid stop %s --wait", st.Name())))
 			}
@@ -222,8 +242,8 @@ func checkImportsAreIdle(p *planner, st *Step) (messages []string) {
 }
 
 // checkFailover finds a step that turns off the automatic failover of a synchronous volume. The hosts refuse a change of its kind.
-func checkFailover(p *planner, st *Step) []string {
-	hadFailover := slices.ContainsFunc(p.replaced(st).Specs, failsOverWithoutLoss)
+func checkFailover(j *judge, st *Step) []string {
+	hadFailover := slices.ContainsFunc(j.replaced(st).Specs, failsOverWithoutLoss)
 	if !hadFailover || !st.Spec.IsSync() || failsOverWithoutLoss(st.Spec) {
 		return nil
 	}

@@ -15,9 +15,9 @@ import (
 
 // rivals returns the keys of the workloads with which a step's claims must not clash once the plan is carried out. The hosts
 // cannot check that, because they see one write at a time. A clash between two claimants is left to the later one.
-func (p *planner) rivals(st *Step, isClaimant func(*Step) bool) []string {
-	others := maps.Clone(p.after)
-	for _, later := range p.Steps[slices.Index(p.Steps, st):] {
+func (j *judge) rivals(st *Step, isClaimant func(*Step) bool) []string {
+	others := maps.Clone(j.after)
+	for _, later := range j.Steps[slices.Index(j.Steps, st):] {
 		if isClaimant(later) {
 			delete(others, later.Key)
 		}
@@ -26,14 +26,14 @@ func (p *planner) rivals(st *Step, isClaimant func(*Step) bool) []string {
 }
 
 // redefinedBefore returns the new definitions that are written before a step. The hosts compare it with the stored ones.
-func (p *planner) redefinedBefore(st *Step) []*Step {
-	earlier := slices.Clone(p.Steps[:slices.Index(p.Steps, st)])
+func (j *judge) redefinedBefore(st *Step) []*Step {
+	earlier := slices.Clone(j.Steps[:slices.Index(j.Steps, st)])
 	return slices.DeleteFunc(earlier, func(other *Step) bool { return !other.isRedefined })
 }
 
 // checkRoutes refuses routes that clash with those of another step.
-func checkRoutes(p *planner, st *Step) []string {
-	for _, earlier := range p.redefinedBefore(st) {
+func checkRoutes(j *judge, st *Step) []string {
+	for _, earlier := range j.redefinedBefore(st) {
 		for _, route := range st.Spec.Ingress {
 			if hasRoute(earlier.Spec, route) {
 				return fault("%s: ingress %s is also claimed by %s", st.Name(), route.Name(), earlier.Name())
@@ -61,8 +61,8 @@ func (st *Step) WithoutRoutesOf(others []*workload.Spec) *workload.Spec {
 }
 
 // checkVIPs refuses a port of a virtual IP that another step claims. Workloads may share a port of the edges.
-func checkVIPs(p *planner, st *Step) []string {
-	for _, earlier := range p.redefinedBefore(st) {
+func checkVIPs(j *judge, st *Step) []string {
+	for _, earlier := range j.redefinedBefore(st) {
 		for _, v := range st.Spec.VIPs {
 			clashes := func(other workload.VIP) bool { return isSameListener(v, other) && (!v.Edges || !other.Edges) }
 			if slices.ContainsFunc(earlier.Spec.VIPs, clashes) {
@@ -96,7 +96,7 @@ func (p *Plan) NewAddresses() (addresses []string) {
 
 // checkTargets requires a VIP to target a port that the workload declares or probes. A workload that declares no ports
 // may use any, but not switch to an unknown one.
-func checkTargets(_ *planner, st *Step) []string {
+func checkTargets(_ *judge, st *Step) (messages []string) {
 	spec := st.Spec
 	for _, v := range spec.VIPs {
 		target := spec.TargetOf(v)
@@ -114,30 +114,29 @@ func checkTargets(_ *planner, st *Step) []string {
 		// A target that was in use before is no typo, even if it is undeclared.
 		mustDeclare := !v.Edges && (existed || len(spec.Ports) > 0)
 		if mustDeclare && !declared && !unchanged {
-			return fault("%s: vip %s targets port %d, which the workload does not declare\n"+
-				"  Correct target=, or declare the port (`port` in a workload, `expose` in Compose).", st.Name(), listenerOf(v), target)
+			messages = append(messages, fmt.Sprintf("%s: vip %s targets port %d, which the workload does not declare\n"+
+				"  Correct target=, or declare the port (`port` in a workload, `expose` in Compose).", st.Name(), listenerOf(v), target))
 		}
 	}
 
-	return nil
+	return messages
 }
 
 // checkAuthServices refuses a workload whose forward_auth service the edges could not reach. Its routes would refuse every visitor.
-func checkAuthServices(p *planner, st *Step) []string {
+func checkAuthServices(j *judge, st *Step) (messages []string) {
 	for _, auth := range st.Spec.AuthServices() {
-		keys := slices.Sorted(maps.Keys(p.after))
+		keys := slices.Sorted(maps.Keys(j.after))
 		at := slices.IndexFunc(keys, func(key string) bool { return nameOf(key) == auth.Workload })
 		if at < 0 {
-			return fault("%s: forward_auth names %s, which was not found\n"+
-				"  Name a service of this project, or a workload from `colloid ps`.", st.Name(), auth.Workload)
-		}
-		if !p.after[keys[at]].DeclaresPort(auth.Port) {
-			return fault("%s: forward_auth names port %d, which %s does not declare\n"+
-				"  Give that workload `port %[2]d` (`expose: [%[2]d]` in a Compose file).", st.Name(), auth.Port, auth.Workload)
+			messages = append(messages, fmt.Sprintf("%s: forward_auth names %s, which was not found\n"+
+				"  Name a service of this project, or a workload from `colloid ps`.", st.Name(), auth.Workload))
+		} else if !j.after[keys[at]].DeclaresPort(auth.Port) {
+			messages = append(messages, fmt.Sprintf("%s: forward_auth names port %d, which %s does not declare\n"+
+				"  Give that workload `port %[2]d` (`expose: [%[2]d]` in a Compose file).", st.Name(), auth.Port, auth.Workload))
 		}
 	}
 
-	return nil
+	return messages
 }
 
 // addsPort reports whether a step publishes a port that its workload does not have yet.
@@ -149,18 +148,18 @@ func addsPort(st *Step) bool {
 }
 
 // checkPorts refuses a published port that another workload or the edge has.
-func checkPorts(p *planner, st *Step) []string {
-	if p.view.Status.ClusterNetwork == nil {
+func checkPorts(j *judge, st *Step) []string {
+	if j.view.Status.ClusterNetwork == nil {
 		return nil // placement keeps the claimants apart
 	}
 
-	for _, key := range p.rivals(st, addsPort) {
-		if port, clashes := st.Spec.PortClash(p.after[key]); clashes {
+	for _, key := range j.rivals(st, addsPort) {
+		if port, clashes := st.Spec.PortClash(j.after[key]); clashes {
 			return fault("%s: port %s is already claimed by %s\n"+
 				"  Remove the port from that workload, choose another port, or give both ports mode=host.", st.Name(), port, nameOf(key))
 		}
 	}
-	return checkEdgePorts(p.view.Status, st)
+	return checkEdgePorts(j.view.Status, st)
 }
 
 // checkEdgePorts refuses a port with mode=host that an edge has on every host, because its container could start nowhere.
@@ -188,13 +187,13 @@ func checkEdgePorts(status *api.Status, st *Step) []string {
 
 // checkGroupPorts refuses two services that share volumes, and therefore a host, but need the same port of that host. Only
 // one of them could run, and a failover could give the port to either.
-func checkGroupPorts(p *planner, st *Step) []string {
+func checkGroupPorts(j *judge, st *Step) []string {
 	if !needsPortBesideVolumes(st.Spec) {
 		return nil
 	}
 
-	for _, key := range p.rivals(st, isRedefined) {
-		other := p.after[key]
+	for _, key := range j.rivals(st, isRedefined) {
+		other := j.after[key]
 		if !needsPortBesideVolumes(other) || other.GroupName(key) != st.Spec.GroupName(st.Key) {
 			continue
 		}
@@ -225,7 +224,7 @@ func exposure(spec *workload.Spec, _ []string) any {
 }
 
 // notePublicPorts names the ports that a workload opens to everyone who can reach the hosts.
-func notePublicPorts(_ *planner, st *Step) (messages []string) {
+func notePublicPorts(_ *judge, st *Step) (messages []string) {
 	var open []string
 	for _, port := range st.Spec.Ports {
 		isPublic := port.Host != 0 && (!port.Address.IsValid() || clusternet.IsPublic(port.Address))
@@ -248,21 +247,34 @@ func notePublicPorts(_ *planner, st *Step) (messages []string) {
 	return append(messages, fmt.Sprintf("%s opens %s on public addresses", st.Name(), ports))
 }
 
-// noteOpenedRoutes names the routes that stay reachable and lose a guard. An operator who returns to an earlier release does
-// not expect that.
-func noteOpenedRoutes(_ *planner, st *Step) (messages []string) {
+// noteOpenedRoutes names the routes that stay reachable and lose a guard. An operator who returns to an earlier release has
+// not written its guards, and so hears of every other change too.
+func noteOpenedRoutes(_ *judge, st *Step) (messages []string) {
+	var before []workload.Ingress
 	for _, old := range st.previous {
-		for _, route := range old.Ingress {
-			at := routing.Match(st.Spec.Ingress, route)
-			if at < 0 {
-				continue
-			}
+		before = append(before, old.Ingress...)
+	}
 
-			for _, rule := range workload.GuardRules {
-				if route.Rule(rule) != "" && st.Spec.Ingress[at].Rule(rule) == "" {
-					messages = append(messages, fmt.Sprintf("warning: %s will no longer be guarded by %s=\n"+
-						"  To keep the guard, apply a file that has this version of %s and that option.", route.Name(), rule, st.Name()))
-				}
+	for _, route := range slices.Concat(before, st.Spec.Ingress) {
+		var old workload.Ingress
+		if at := routing.Match(before, route); at >= 0 {
+			old = before[at]
+		}
+		at := routing.Match(st.Spec.Ingress, route)
+		if at < 0 {
+			continue
+		}
+
+		for _, rule := range workload.GuardRules {
+			was, next := old.Rule(rule), st.Spec.Ingress[at].Rule(rule)
+			returns := next != was && st.Origin == FromCluster
+
+			switch {
+			case next == "" && (route.Rule(rule) != "" || returns):
+				messages = append(messages, fmt.Sprintf("warning: %s will no longer be guarded by %s=\n"+
+					"  To keep the guard, deploy a file that has this version of %s and that option.", route.Name(), rule, st.Name()))
+			case returns:
+				messages = append(messages, fmt.Sprintf("warning: %s returns to an earlier value of %s=", route.Name(), rule))
 			}
 		}
 	}
@@ -291,9 +303,9 @@ func namesOf(key string, spec *workload.Spec) (names []networkName) {
 }
 
 // noteSharedNames warns if a workload has a name that another project has in the same network.
-func noteSharedNames(p *planner, st *Step) (messages []string) {
+func noteSharedNames(j *judge, st *Step) (messages []string) {
 	project, own := st.Spec.ProjectName(st.Key), namesOf(st.Key, st.Spec)
-	for key, other := range p.after {
+	for key, other := range j.after {
 		if other.Project == "" || other.Project == project {
 			continue
 		}
@@ -312,15 +324,15 @@ func noteSharedNames(p *planner, st *Step) (messages []string) {
 }
 
 // checkSourceNetworks finds the networks in which a copy of a project would meet its source.
-func checkSourceNetworks(p *planner, st *Step) (messages []string) {
-	if p.goal.CopyOf == "" || st.Spec.Runtime != workload.RuntimeOCI { // only a container can choose its networks
+func checkSourceNetworks(j *judge, st *Step) (messages []string) {
+	if j.goal.CopyOf == "" || st.Spec.Runtime != workload.RuntimeOCI { // only a container can choose its networks
 		return nil
 	}
 
 	isJoined := map[string]bool{}
-	for key, spec := range p.before {
+	for key, spec := range j.before {
 		for _, n := range namesOf(key, spec) {
-			isJoined[n.network] = isJoined[n.network] || spec.ProjectName(key) == p.goal.CopyOf
+			isJoined[n.network] = isJoined[n.network] || spec.ProjectName(key) == j.goal.CopyOf
 		}
 	}
 
@@ -328,7 +340,7 @@ func checkSourceNetworks(p *planner, st *Step) (messages []string) {
 		if isJoined[n.network] {
 			messages = append(messages, fmt.Sprintf("warning: the copy shares the network %s with %s, "+
 				"so it can reach that project's services and change their data\n"+
-				"  To keep them apart, give the copy its own network. In a Compose file, remove the network's `name:`.", n.network, p.goal.CopyOf))
+				"  To keep them apart, give the copy its own network. In a Compose file, remove the network's `name:`.", n.network, j.goal.CopyOf))
 		}
 	}
 	return messages

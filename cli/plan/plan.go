@@ -56,6 +56,7 @@ type Step struct {
 
 	previous    []revision // the values that the step replaces
 	isRedefined bool       // more changes than the number of replicas and the state
+	awaitsForce bool       // only a conflict keeps the definition from being written
 }
 
 // revision is a whole spec, with the names of its secrets and files.
@@ -73,30 +74,26 @@ type Deletion struct {
 	HasSuccessor bool
 }
 
-// planner is one call of Make.
+// planner computes the writes and deletions of one call of Make.
 type planner struct {
 	Plan
-	view *View
+	view *ownView
 	goal Goal
-
-	before, after map[string]*workload.Spec // all workloads of the view, by key
 }
 
 // Make returns the plan that takes a cluster to a goal. It changes neither of its arguments.
 func Make(view *View, goal Goal) *Plan {
-	p := &planner{view: view, goal: goal, before: map[string]*workload.Spec{}}
-	for key, stored := range view.Workloads {
-		if spec := stored.latest(); spec != nil {
-			p.before[key] = spec
+	p := &planner{view: view.ownPart(goal), goal: goal}
+	for _, stage := range []func(){p.define, p.edit, p.order, p.encode} {
+		stage()
+		if len(p.At(LevelRefuse)) > 0 {
+			return &p.Plan
 		}
 	}
 
-	for _, stage := range []func(){p.define, p.edit, p.order, p.encode, p.delete, p.judge} {
-		stage()
-		if len(p.At(LevelRefuse)) > 0 {
-			break
-		}
-	}
+	// Force overrides refusals of both these stages, so the first must not hide the second.
+	p.delete()
+	(&judge{planner: p, view: view}).runAll()
 	return &p.Plan
 }
 
@@ -113,7 +110,7 @@ func (p *Plan) Conclusion() any {
 		conclusion = append(conclusion, st.Key, st.Result, st.Encoded, st.Replaces)
 	}
 	for _, f := range p.Findings {
-		if f.Level != LevelNote {
+		if f.Level != LevelNote || f.IsOverridden {
 			conclusion = append(conclusion, f.Code, f.Key)
 		}
 	}
@@ -142,6 +139,16 @@ func (p *planner) report(f Finding) {
 
 func (p *planner) refuse(code Code, key, format string, arguments ...any) {
 	p.report(Finding{Code: code, Level: LevelRefuse, Key: key, Text: fmt.Sprintf(format, arguments...)})
+}
+
+// override reports a refusal that Goal.Force lifts, without its remedy.
+func (p *planner) override(code Code, key, message string) {
+	text, _, _ := strings.Cut(message, detail)
+	p.report(Finding{Code: code, Key: key, Text: "warning: --force overrides this: " + text, IsOverridden: true})
+}
+
+func (p *planner) overrideConflict(key string) {
+	p.override(CodeConflict, key, nameOf(key)+" has concurrent values, which are all discarded")
 }
 
 // reject refuses a step that has no valid result.
@@ -243,12 +250,19 @@ func (p *planner) delete() {
 			d.Result = Absent
 		case stored.inConflict() && !p.goal.Force:
 			d.Result = Conflict
+		case stored.inConflict():
+			p.overrideConflict(key)
 		}
 
 		if !slices.Contains(p.Deletions, d) {
 			p.Deletions = append(p.Deletions, d)
 		}
-		if !p.goal.Force && !p.goal.DeletesData {
+
+		switch project := p.restoredProject(key); {
+		case project == "" || p.goal.DeletesData:
+		case p.goal.Force:
+			p.override(CodeRestoring, key, BeingRestored(project))
+		default:
 			p.refuseIfRestoring(key)
 		}
 	}
@@ -267,12 +281,20 @@ func (p *planner) hasSuccessor(key string) bool {
 	return false
 }
 
-// refuseIfRestoring leaves a workload to the restore that holds it. The job of `colloid run` ends in any case.
+// refuseIfRestoring leaves a workload to the restore that holds it.
 func (p *planner) refuseIfRestoring(key string) {
-	held := workload.HeldBy(p.view.Workloads[key].Specs)
-	if held != nil && held.Client == "" {
-		p.refuse(CodeRestoring, key, "%s", BeingRestored(held.ProjectName(key)))
+	if project := p.restoredProject(key); project != "" {
+		p.refuse(CodeRestoring, key, "%s", BeingRestored(project))
 	}
+}
+
+// restoredProject returns the project whose restore holds a workload, or "". The job of `colloid run` ends in any case.
+func (p *planner) restoredProject(key string) string {
+	held := workload.HeldBy(p.view.Workloads[key].Specs)
+	if held == nil || held.Client != "" {
+		return ""
+	}
+	return held.ProjectName(key)
 }
 
 // BeingRestored returns the message for a change to a project that a restore holds.

@@ -255,7 +255,7 @@ func TestAdviceForTheDatabaseOfASite(t *testing.T) {
 
 	expect := func(wantsCheck, wantsDependency bool) {
 		t.Helper()
-		got := strings.Join(adviseOnDatabase(&planner{Plan: Plan{Steps: steps}}, steps[0]), "\n")
+		got := strings.Join(adviseOnDatabase(&judge{planner: &planner{Plan: Plan{Steps: steps}}}, steps[0]), "\n")
 		if strings.Contains(got, "pg_isready") != wantsCheck || strings.Contains(got, "depends_on: {db:") != wantsDependency {
 			t.Errorf("got %q", got)
 		}

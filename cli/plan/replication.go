@@ -44,7 +44,7 @@ func (p *planner) chooseReplication(g volumeGroup) {
 	}
 
 	var description string
-	existing := g.existingKind(status, p.usersOf(g.name))
+	existing := g.existingKind(status, p.view.usersOf(g.name))
 	isChosen := cmp.Or(kind, existing) == workload.ReplicationDefault
 	switch {
 	case existing != workload.ReplicationDefault:

@@ -2,7 +2,9 @@ package plan
 
 import (
 	"cmp"
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"colloid.net/internal/cmdline"
@@ -25,6 +27,40 @@ type View struct {
 	Rollouts map[string]Rollout
 	// GoodReleases has, for projects in trouble, the release to which a rollback would return. It serves only for advice.
 	GoodReleases map[string]uint32
+}
+
+// ownView is the part of a view from which a plan may take values: the workloads that the goal names, the other workloads of
+// their projects, and the users of the volume groups that they name. All other workloads can only cause findings.
+type ownView struct{ View }
+
+func (v *View) ownPart(goal Goal) *ownView {
+	names, projects, groups := map[string]bool{}, map[string]bool{}, map[string]bool{}
+	for _, key := range goal.Keys() {
+		names[nameOf(key)] = true
+	}
+	for _, d := range goal.Workloads {
+		projects[d.Spec.ProjectName(d.Key)] = true
+		if len(d.Spec.Volumes) > 0 {
+			groups[d.Spec.GroupName(d.Key)] = true
+		}
+	}
+
+	own := &ownView{*v}
+	own.Workloads = map[string]Stored{}
+	for key, stored := range v.Workloads {
+		isRelated := func(spec *workload.Spec) bool { return projects[spec.Project] || groups[spec.GroupName(key)] }
+		if names[nameOf(key)] || slices.ContainsFunc(stored.Specs, isRelated) {
+			own.Workloads[key] = stored
+		}
+	}
+
+	own.Status = new(*v.Status)
+	own.Status.Workloads = slices.DeleteFunc(slices.Clone(v.Status.Workloads), func(w api.WorkloadStatus) bool { return !names[nameOf(w.Key)] })
+	own.Status.Volumes = slices.DeleteFunc(slices.Clone(v.Status.Volumes), func(volume api.VolumeStatus) bool {
+		group, _ := workload.SplitVolumeGroup(volume.Name)
+		return !groups[group]
+	})
+	return own
 }
 
 // Rollout is the hosts' record of an update that has gone wrong.
@@ -71,6 +107,29 @@ func (v *View) namesake(key string) string {
 		}
 	}
 	return ""
+}
+
+// usersOf returns the stored specs that mount volumes of a group, in the order of their keys.
+func (v *View) usersOf(group string) (users []*workload.Spec) {
+	for _, key := range slices.Sorted(maps.Keys(v.Workloads)) {
+		for _, spec := range v.Workloads[key].Specs {
+			if len(spec.Volumes) > 0 && spec.GroupName(key) == group {
+				users = append(users, spec)
+			}
+		}
+	}
+	return users
+}
+
+// cellOf returns the ID of the present installation of a host, or 0.
+func (v *View) cellOf(host string) uint64 {
+	for _, cell := range v.Status.Cells {
+		if cell.State != api.MemberGone && cell.Hostname == host {
+			id, _ := strconv.ParseUint(cell.ID, 16, 64) // an invalid one is unknown
+			return id
+		}
+	}
+	return 0
 }
 
 // statusOf returns the status of a workload, or nil.

@@ -117,7 +117,7 @@ func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project st
 	for key, spec := range registers.Specs() {
 		if spec.ProjectName(key) == project {
 			s.App.Talk("warning: %s exists, so it keeps its data\n  For a new copy, first run `%s`.",
-				project, cmdline.Format("colloid delete -p %s --volumes", project))
+				project, cmdline.Format("colloid delete -p %s --volumes", cmp.Or(spec.WrittenProject(), project)))
 			return true, nil
 		}
 	}

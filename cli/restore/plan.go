@@ -272,8 +272,8 @@ func addRevision(revisions map[string][]byte, key string, spec *workload.Spec) e
 // returnTo chooses the revisions of a release. The workloads that it did not have are deleted, because they belong to
 // later data.
 func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restoration) (err error) {
-	back := &rollback{rollbackChoice: choice, withData: true, dataFlags: q.dataFlags, sealed: map[string][]string{}}
-	goal := plan.Goal{Delete: back.orphans(), RestoresData: true, Force: q.AllowsGaps}
+	back := &rollback{app: s.App, rollbackChoice: choice, withData: true, dataFlags: q.dataFlags, sealed: map[string][]string{}}
+	goal := plan.Goal{Delete: back.orphans(), RestoresData: true, Force: q.AllowsGaps && q.State.Backup == nil}
 	goal.Workloads, err = back.definitions(s)
 	if err != nil {
 		return err
@@ -349,7 +349,7 @@ func (r *Restore) keepAndCreate(s *client.Session, q Restoration) (err error) {
 		r.note("%s", describeCreation(definition))
 	}
 
-	return r.judge(s, plan.Goal{Workloads: all, RestoresData: true, Force: q.AllowsGaps})
+	return r.judge(s, plan.Goal{Workloads: all, RestoresData: true})
 }
 
 func describeCreation(d Definition) string {

@@ -18,6 +18,7 @@ import (
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/routing"
 	"colloid.net/ipc/api"
 )
 
@@ -27,6 +28,7 @@ type rollback struct {
 	dataFlags
 	withData, force, removeOrphans bool
 
+	app *client.App
 	rollbackChoice
 	sealed      map[string][]string // changes of secrets and files, by key
 	keptSecrets []string            // the secrets that differ from the target, and stay as they are
@@ -50,7 +52,7 @@ func (c rollbackChoice) conclusion() any {
 
 // RollbackCommand returns `colloid rollback`.
 func RollbackCommand(a *client.App) *cobra.Command {
-	r := &rollback{sealed: map[string][]string{}}
+	r := &rollback{app: a, sealed: map[string][]string{}}
 	command := &cobra.Command{
 		Use:   "rollback PROJECT [RELEASE]",
 		Short: "Return a project to an earlier release",
@@ -66,9 +68,9 @@ have are deleted. After another rollback, --with-data needs RELEASE. If the comm
 "colloid restore --help".
 
 Jobs such as migrations do not run again, and no service waits for them. Each service keeps its current number of
-replicas. Secrets keep their current values; this covers the files under /run/secrets and the variables of secret
-lines. With --with-data, the command asks about secrets that have changed. A script must then pass --restore-secrets
-or --keep-secrets.`,
+replicas. Secrets keep their current values; this covers the files under /run/secrets, the variables of secret
+lines and the auth= of routes. With --with-data, the command asks about secrets that have changed. A script must then
+pass --restore-secrets or --keep-secrets.`,
 		Example:           "  colloid rollback shop --wait\n  colloid rollback shop 12 --with-data --yes",
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: a.CompleteKeys,
@@ -194,7 +196,7 @@ func (r *rollback) explainNoEffect(orphans []string) error {
 
 // commandWith returns this command with a flag. It names the release, because a second rollback would go further back.
 func (r *rollback) commandWith(flag string) string {
-	return "`" + cmdline.Format("colloid rollback %s %d", r.history.Project, r.target.Number) + " " + flag + "`"
+	return r.app.Advise("`" + cmdline.Format("colloid rollback %s %d", r.history.Project, r.target.Number) + " " + flag + "`")
 }
 
 func (r *rollback) chooseTarget(s *client.Session, name, release string) (c rollbackChoice, err error) {
@@ -344,19 +346,57 @@ func (r *rollback) prepare(s *client.Session, registers *client.Registers, revis
 	d.Launch = kept.Launch
 	r.sealed[d.Key] = kept.Changes
 	for _, name := range kept.Rotated {
-		line := "secret " + name + " returns to its OLD value"
+		r.noteSecret(d.Key, name)
 		if !r.restoreSecrets {
-			line = "secret " + name + " keeps its current value"
-			if !r.withData {
-				line += "; " + r.commandWith("--restore-secrets") + " brings back the old one"
-			}
-			r.keptSecrets = append(r.keptSecrets, name)
 			d.Spec.EnvironmentDigest = kept.Digest
 		}
-		r.sealed[d.Key] = append(r.sealed[d.Key], line)
 	}
 
+	d.Spec = r.keepPasswords(d, present)
 	return d, nil
+}
+
+// keepPasswords treats the auth= of a workload's routes as secrets, because the old password may have leaked. present may be nil.
+func (r *rollback) keepPasswords(d plan.Desired, present *workload.Spec) *workload.Spec {
+	var current []workload.Ingress
+	if present != nil {
+		current = slices.Clone(present.Ingress)
+	}
+
+	// A route may have passed to another service since then.
+	for _, key := range slices.Sorted(maps.Keys(r.history.Stored)) {
+		for _, route := range r.history.Stored[key].Ingress {
+			if slices.ContainsFunc(d.Spec.Ingress, func(old workload.Ingress) bool { return old.Name() == route.Name() }) {
+				current = append(current, route)
+			}
+		}
+	}
+
+	kept := routing.WithPasswordsOf(d.Spec, current)
+	for _, route := range kept.Ingress {
+		old := d.Spec.Ingress[routing.Match(d.Spec.Ingress, route)]
+		if route.Rule(workload.RuleAuth) != old.Rule(workload.RuleAuth) {
+			r.noteSecret(d.Key, "auth= of "+route.Name())
+		}
+	}
+
+	if r.restoreSecrets {
+		return d.Spec
+	}
+	return kept
+}
+
+// noteSecret records the fate of a secret that has changed since the target.
+func (r *rollback) noteSecret(key, name string) {
+	line := "secret " + name + " returns to its OLD value"
+	if !r.restoreSecrets {
+		line = "secret " + name + " keeps its current value"
+		if !r.withData {
+			line += "; " + r.commandWith("--restore-secrets") + " brings back the old one"
+		}
+		r.keptSecrets = append(r.keptSecrets, name)
+	}
+	r.sealed[key] = append(r.sealed[key], line)
 }
 
 // keepSecrets has the hosts combine old files with present secrets. Only they know the content, so two must agree.

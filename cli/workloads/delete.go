@@ -34,24 +34,16 @@ Volumes are kept. With --volumes, the project's volumes are deleted with all the
 		Example:           "  colloid delete web\n  colloid delete -f web.colloid\n  colloid delete -p staging --volumes",
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, keys []string) error {
-			deleteWhole := func(project string) error {
-				if withVolumes {
-					return deleteWithVolumes(command.Context(), a, project, force, yes)
-				}
-				return deleteProject(command.Context(), a, project, plan.Goal{Force: force})
-			}
-
-			if project := files.compose.Name; project != "" && len(keys)+len(files.files) == 0 {
-				return deleteWhole(project)
-			}
-			if (len(keys) > 0) == (len(files.files) > 0) {
-				return exit.Errorf(exit.Usage, "specify either workloads, -f FILE or -p PROJECT")
-			}
-
-			if project, err := files.openProject(a); err != nil {
+			project, err := files.projectToDelete(a, keys)
+			if err != nil {
 				return err
-			} else if project != nil {
-				return deleteWhole(project.Name)
+			}
+
+			if project.Name != "" && withVolumes {
+				return deleteWithVolumes(command.Context(), a, project, force, yes)
+			}
+			if project.Name != "" {
+				return deleteProject(command.Context(), a, project, plan.Goal{Force: force})
 			}
 			if withVolumes {
 				return exit.Errorf(exit.Usage, "--volumes needs a whole project\n  Use -p PROJECT, or `colloid volumes rm` afterwards.")
@@ -81,16 +73,35 @@ Volumes are kept. With --volumes, the project's volumes are deleted with all the
 	return command
 }
 
+// projectToDelete returns the project that the flags select. It has no name if they, or the arguments, select single workloads.
+func (f *fileFlags) projectToDelete(a *client.App, arguments []string) (none client.LocalProject, err error) {
+	if f.compose.Name != "" && len(arguments)+len(f.files) == 0 {
+		return client.ProjectNamed(f.compose.Name), nil
+	}
+	if (len(arguments) > 0) == (len(f.files) > 0) {
+		return none, exit.Errorf(exit.Usage, "specify either workloads, -f FILE or -p PROJECT")
+	}
+
+	isNative, err := f.namesNativeFiles(a)
+	if err != nil {
+		return none, err
+	}
+	if isNative || len(arguments) > 0 {
+		return none, f.refuseComposeFlags()
+	}
+	return a.FindProject(f.options(), f.allowed)
+}
+
 // deleteWithVolumes deletes a project and the volumes that no other uses. Its releases outlive it for some minutes, so a
 // repeated command still finds those volumes.
-func deleteWithVolumes(ctx context.Context, a *client.App, project string, force, yes bool) error {
+func deleteWithVolumes(ctx context.Context, a *client.App, project client.LocalProject, force, yes bool) error {
 	doomed, err := findDoomedVolumes(a, project)
 	if err != nil {
 		return err
 	}
 
 	if len(doomed.names) > 0 && !yes && a.IsInteractive() {
-		a.Talk("%s", doomed.warning(project))
+		a.Talk("%s", doomed.warning(project.Name))
 		if err := a.Confirm(); err != nil {
 			return err
 		}
@@ -104,9 +115,9 @@ type doomedVolumes struct {
 	members []string // the volumes of the project's file, now or in an earlier release, whose data they contain
 }
 
-func findDoomedVolumes(a *client.App, project string) (doomed doomedVolumes, err error) {
+func findDoomedVolumes(a *client.App, project client.LocalProject) (doomed doomedVolumes, err error) {
 	err = a.With(func(s *client.Session) error {
-		doomed, err = client.Agree(s, "the volumes of "+project, func(host *client.Session) (doomedVolumes, error) {
+		doomed, err = client.Agree(s, "the volumes of "+project.Name, func(host *client.Session) (doomedVolumes, error) {
 			return exclusiveVolumes(host, project)
 		})
 		if err != nil {
@@ -125,7 +136,7 @@ func (d doomedVolumes) warning(project string) string {
 }
 
 // deleteData deletes a project, and then the named volumes.
-func deleteData(ctx context.Context, a *client.App, project string, names []string, force bool) error {
+func deleteData(ctx context.Context, a *client.App, project client.LocalProject, names []string, force bool) error {
 	// Nothing is left that an interrupted restore could save.
 	if err := deleteProject(ctx, a, project, plan.Goal{Force: force, DeletesData: true}); err != nil {
 		return err
@@ -161,21 +172,32 @@ func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
 }
 
 // exclusiveVolumes returns the volumes of a project that no other project uses.
-func exclusiveVolumes(s *client.Session, project string) (d doomedVolumes, err error) {
+func exclusiveVolumes(s *client.Session, project client.LocalProject) (d doomedVolumes, err error) {
 	status, err := s.Status(false)
 	if err != nil {
 		return d, err
 	}
 
-	h, err := deploy.ReadHistory(s, status, project)
+	h, err := deploy.ReadHistory(s, status, project.Name)
 	if err != nil {
 		return d, err
 	}
 
+	// Once the workloads are deleted, only the last release shows whose volumes these are.
+	latest := h.Stored
+	if len(latest) == 0 && len(h.Releases) > 0 {
+		latest = deploy.SpecsOf(h.Releases[0])
+	}
+	for _, spec := range latest {
+		if err := project.CheckSpelling(spec); err != nil {
+			return d, err
+		}
+	}
+
 	// A volume that an earlier release had under another name may belong to anyone by now.
 	isOwn := func(name string) bool {
-		isNamed := slices.Contains(h.VolumesOf(h.Stored), name) || strings.HasPrefix(name, project+"-")
-		return isNamed && !deploy.IsUsedOutside(status, plan.FindVolume(status, name), project)
+		isNamed := slices.Contains(h.VolumesOf(h.Stored), name) || strings.HasPrefix(name, project.Name+"-")
+		return isNamed && !deploy.IsUsedOutside(status, plan.FindVolume(status, name), project.Name)
 	}
 	d.names = slices.DeleteFunc(h.AllVolumes(), func(name string) bool { return !isOwn(name) })
 
@@ -238,19 +260,18 @@ func checkMayRemove(s *client.Session, names []string) error {
 }
 
 // deleteProject deletes all workloads of a project, including those that its file no longer has. goal has the options.
-func deleteProject(ctx context.Context, a *client.App, project string, goal plan.Goal) error {
-	return a.With(func(s *client.Session) error {
-		registers, err := s.ReadAll()
+func deleteProject(ctx context.Context, a *client.App, project client.LocalProject, goal plan.Goal) error {
+	return a.With(func(s *client.Session) (err error) {
+		goal.Delete, err = s.Members(project)
 		if err != nil {
 			return err
 		}
 
-		goal.Delete = keysOfProject(registers.Specs(), project)
 		if len(goal.Delete) == 0 {
-			if err := checkOwns(s, project); err != nil {
+			if err := checkOwns(s, project.Name); err != nil {
 				return err
 			}
-			a.Talk("project %s has no workloads", project)
+			a.Talk("project %s has no workloads", project.Name)
 			return nil
 		}
 

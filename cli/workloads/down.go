@@ -60,7 +60,7 @@ terminal, that needs --yes. The command refuses to delete the data of a bind mou
 }
 
 func (f *downFlags) stop(ctx context.Context, s *client.Session, project client.LocalProject, services []string) error {
-	members, err := s.Members(project.Name)
+	members, err := s.Members(project)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (f *downFlags) stop(ctx context.Context, s *client.Session, project client.
 }
 
 func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client.LocalProject) error {
-	doomed, err := findDoomedVolumes(a, project.Name)
+	doomed, err := findDoomedVolumes(a, project)
 	if err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 
 		return exit.Errorf(exit.Usage, "nothing was changed, because --volumes would delete data that Docker Compose may keep: %s\n"+
 			"  %s\n  To delete all data of the project, run `%s`.",
-			strings.Join(kept, ", "), reason, cmdline.Format("colloid delete -p %s --volumes", project.Name))
+			strings.Join(kept, ", "), reason, cmdline.Format("colloid delete -p %s --volumes", project.Spelling))
 	}
 
 	a.Talk("%s", doomed.warning(project.Name))
@@ -124,5 +124,5 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 			return err
 		}
 	}
-	return deleteData(ctx, a, project.Name, doomed.names, false)
+	return deleteData(ctx, a, project, doomed.names, false)
 }

@@ -33,11 +33,12 @@ type fileFlags struct {
 	variables      []string
 	allowed        []string // paths outside the project that it may use
 	compose        compose.Options
-	pull           bool           // resolve image tags again
-	noDependencies bool           // select only the named services
-	scale          map[string]int // overrides the number of containers, by service
-	quiet          bool           // do not name the files that were found
-	verbose        bool           // repeat the warnings that the operator has seen
+	opened         *compose.Project // see openProject
+	pull           bool             // resolve image tags again
+	noDependencies bool             // select only the named services
+	scale          map[string]int   // overrides the number of containers, by service
+	quiet          bool             // do not name the files that were found
+	verbose        bool             // repeat the warnings that the operator has seen
 	// awaitImport keeps workloads from starting on new volumes, until those have been imported.
 	awaitImport bool
 	imports     volumes.Import
@@ -56,6 +57,7 @@ func (f *fileFlags) registerWith(command *cobra.Command, project string) {
 	command.Flags().StringVarP(&f.compose.Name, "project-name", project, "", "Compose project name (default: from the file or its directory)")
 	command.Flags().StringArrayVar(&f.compose.Profiles, "profile", nil, "Compose profile to enable; may be repeated")
 	command.Flags().StringArrayVar(&f.compose.EnvFiles, "env-file", nil, "Compose variables file (default .env); may be repeated")
+	command.Flags().StringVar(&f.compose.Directory, "project-directory", "", client.ProjectDirectoryHelp)
 	registerVariables(command, &f.variables)
 	registerAllowed(command, &f.allowed)
 }
@@ -65,42 +67,21 @@ func registerAllowed(command *cobra.Command, paths *[]string) {
 		"file or directory outside the project that it may use without a question; may be repeated")
 }
 
-// sourcesOf returns the access to local files for a native file. All Compose files, and "", have that of the first file.
+// sourcesOf returns the access to local files for a native file, or for the Compose project that has been opened.
 func (f fileFlags) sourcesOf(a *client.App, file string) *filetree.Project {
-	if len(f.files) > 0 && (compose.IsFile(file) || !slices.Contains(f.files, file)) {
+	if f.opened != nil && !f.selfContained {
+		return f.opened.Sources()
+	}
+	if len(f.files) > 0 && !slices.Contains(f.files, file) {
 		file = f.files[0]
 	}
 
-	directory := filepath.Dir(file)
-	if f.compose.Discovered {
-		directory = "."
-	}
-
-	sources := a.ProjectFiles(directory, client.Consent{Paths: f.allowed, MayAsk: !slices.Contains(f.files, "-")})
+	sources := a.ProjectFiles(filepath.Dir(file), client.Consent{Paths: f.allowed, MayAsk: !slices.Contains(f.files, "-")})
 	if f.selfContained {
 		sources.Root = ""
 		sources.Consent = func(string) error { return compose.ErrNotSelfContained }
 	}
 	return sources
-}
-
-// useDefaultFiles selects the Compose files of the working directory, unless -f was given.
-func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
-	if len(f.files) > 0 || f.selfContained {
-		return nil
-	}
-
-	f.files, err = compose.DefaultFiles(f.compose.EnvFiles, f.sourcesOf(a, ""))
-	if err != nil {
-		return exit.Rejected(err.Error())
-	}
-
-	f.compose.Discovered = os.Getenv("COMPOSE_FILE") == ""
-	if len(f.files) > 0 && !f.quiet {
-		a.Talk("using %s", strings.Join(f.files, ", "))
-	}
-
-	return nil
 }
 
 // registerPull adds the flag of the commands that resolve image tags.
@@ -121,10 +102,6 @@ func (f *fileFlags) registerPullPolicy(command *cobra.Command) {
 
 // needProject opens the Compose project of a command that accepts no native files.
 func (f *fileFlags) needProject(a *client.App) (*compose.Project, error) {
-	if err := f.useDefaultFiles(a); err != nil {
-		return nil, err
-	}
-
 	project, err := f.openProject(a)
 	if err == nil && project == nil {
 		err = exit.Errorf(exit.Usage, "specify a Compose file with -f; its name must end in .yaml or .yml")
@@ -219,10 +196,6 @@ func (d draft) importsPaths() bool {
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
 // placed is nil for native files.
 func loadFiles(a *client.App, flags fileFlags) (all []draft, placed *placedProject, err error) {
-	if err := flags.useDefaultFiles(a); err != nil {
-		return nil, nil, err
-	}
-
 	project, err := flags.openProject(a)
 	if project != nil {
 		all, placed, err = prepareProject(a, flags, project)

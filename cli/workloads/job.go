@@ -126,14 +126,13 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 }
 
 // openProject returns the Compose project of -f or, unless name is an image, that of the working directory.
-func (f *jobFlags) openProject(a *client.App, name string) (*compose.Project, error) {
-	if !isTagged(name) {
-		if err := f.files.useDefaultFiles(a); err != nil {
-			return nil, err
-		}
+func (f *jobFlags) openProject(a *client.App, name string) (project *compose.Project, err error) {
+	if isTagged(name) && len(f.files.files) == 0 {
+		err = f.files.refuseComposeFlags()
+	} else {
+		project, err = f.files.openProject(a)
 	}
 
-	project, err := f.files.openProject(a)
 	if err == nil && project == nil && f.build.always {
 		err = exit.Errorf(exit.Usage, "--build needs a service of a Compose file")
 	}
@@ -157,6 +156,9 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 
 		blocks = f.project.blocks
 		needed, _ := selectServices(project, blocks, []string{name}) // an unknown name is reported below
+		if at := slices.IndexFunc(needed, func(b workload.Block) bool { return slices.Contains(f.project.taken, b.Name) }); at >= 0 {
+			err = exit.Rejected(plan.OutsideProject(needed[at].Name))
+		}
 		if !f.noDependencies {
 			f.findDependencies(name, needed, f.project.stored)
 		}
@@ -200,7 +202,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	f.ownProgram = len(arguments) == 0 && f.entrypoint == "" && !s.Job
 	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule = true, workload.RestartNever, 1, false, ""
 	if len(s.HostMounts) == 0 { // host policy grants paths to a project
-		s.Project = ""
+		s.Project, s.ProjectSpelling = "", ""
 	}
 	s.TimeZone = ""
 	s.Ports, s.VIPs, s.Ingress, s.Aliases = nil, nil, nil, nil

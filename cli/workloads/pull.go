@@ -74,7 +74,7 @@ func (f *imageFlags) record(a *client.App, p *placedProject, all []draft) error 
 
 		a.Result.Add(client.KindImage, d.Spec.Image, result)
 		if !f.quiet {
-			a.Data("%s: %s %s", d.Name(), d.Spec.Image, text)
+			a.Data("%s: %s %s", d.Name(), d.Spec.Image, a.Advise(text))
 		}
 	}
 	return nil

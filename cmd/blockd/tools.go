@@ -52,7 +52,7 @@ func export(arguments []string) error {
 
 	matches := slices.DeleteFunc(all, func(s holder.Snapshot) bool { return !strings.HasPrefix(formatID(s), arguments[2]) })
 	if len(matches) != 1 {
-		return fmt.Errorf("%d snapshots match %s: see `blockd snapshots`", len(matches), arguments[2])
+		return fmt.Errorf("%d snapshots match %s: see `/usr/lib/colloid/blockd snapshots`", len(matches), arguments[2])
 	}
 	return blockd.Export(arguments[0], arguments[1], matches[0].ID)
 }

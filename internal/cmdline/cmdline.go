@@ -24,6 +24,25 @@ func Format(format string, arguments ...any) string {
 	return fmt.Sprintf(format, quoted...)
 }
 
+// WithFlags puts flags in front of each of Colloid's commands that a message has in backquotes. flagsFor gets the words after the
+// program's name. A command that begins with a flag stays as it is.
+func WithFlags(message string, flagsFor func(command []string) []string) string {
+	const program = "colloid"
+
+	parts := strings.Split(message, "`")
+	for i := 1; i < len(parts)-1; i++ {
+		words := strings.Fields(parts[i])
+		if !strings.HasPrefix(parts[i], program) || len(words) < 2 || words[0] != program || words[1][0] == '-' {
+			continue
+		}
+
+		if flags := flagsFor(words[1:]); len(flags) > 0 {
+			parts[i] = Format("colloid %s", flags) + parts[i][len(program):]
+		}
+	}
+	return strings.Join(parts, "`")
+}
+
 // argument quotes a value after its verb has formatted it, so that a precision cannot cut a quote off.
 type argument struct{ value any }
 

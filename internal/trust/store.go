@@ -176,6 +176,13 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		return refuse("project", spec.Project)
 	}
 
+	// Compose projects find the volumes of each other by these names. Without a project, a name counts only within its group.
+	for _, v := range spec.Volumes {
+		if spec.Project != "" && !o.Covers(v.Name) {
+			return refuse("volume", v.Name)
+		}
+	}
+
 	if from := spec.Restore.From; from != "" && !o.MayCopy(from) {
 		return fmt.Errorf("operator %s may not copy the data of %s\n"+
 			"  Add the operator again, with its other flags and as in `%s`.",

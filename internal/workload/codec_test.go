@@ -289,7 +289,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 
 	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
 		"EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
-		"Project": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
+		"Project": true, "ProjectSpelling": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
 		"StoppedReplicas": true, "StoppedEveryCell": true, "LastCells": true, "Stop": true}
 
@@ -301,6 +301,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
 		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")
+		s.ProjectSpelling = "shop_"
 		s.Recreation, s.FilesOf = 1, "stateful.db"
 		s.TimeZone, s.TimeoutSeconds = "UTC", 1
 		s.Replication = ReplicationSync

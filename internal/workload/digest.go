@@ -20,6 +20,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.Stop = Stop{}
 	instance.clearReplication()
 	instance.Priority = 0
+	instance.ProjectSpelling = ""
 	if len(s.HostMounts) == 0 { // otherwise the project decides what the instance may mount
 		instance.Project = ""
 	}

@@ -51,7 +51,7 @@ func (w *lineWriter) putIf(present bool, key string, words ...string) {
 func (s *Spec) lines() []line {
 	var w lineWriter
 	quote, decimal := syntax.Quote, func(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
-	w.putIf(s.Project != "", "project", s.Project)
+	w.putIf(s.Project != "", "project", strings.TrimSpace(s.Project+" "+s.ProjectSpelling))
 	w.put(runtimeKey(s.Runtime), quote(s.Image))
 	w.putIf(s.ImageDigest != [32]byte{}, "sha256", hex.EncodeToString(s.ImageDigest[:]))
 	w.putIf(len(s.Command) > 0, "command", quoteAll(s.Command)...)

@@ -50,7 +50,7 @@ func init() {
 		"pids":               {"NUMBER", 1, 1, false, readPids},
 		"volume":             {volumeUsage, 2, 15, true, readVolume},
 		"mount":              {hostMountUsage, 2, 5, true, readHostMount},
-		"project":            {"NAME", 1, 1, false, readProject},
+		"project":            {"NAME [SPELLING]", 1, 2, false, readProject},
 		"group":              {"NAME", 1, 1, false, readGroup},
 		"replication":        {"sync|snapshot", 1, 1, false, readReplication},
 		"replication_factor": {"NUMBER", 1, 1, false, readReplicationFactor},
@@ -105,7 +105,12 @@ func init() {
 // Repeats reports whether a key may appear more than once in a block.
 func Repeats(key string) bool { return keys[key].repeats }
 
-func readProject(r *blockReader, s *syntax.Statement) { r.spec.Project = s.Arguments[0].Text }
+func readProject(r *blockReader, s *syntax.Statement) {
+	r.spec.Project = s.Arguments[0].Text
+	if len(s.Arguments) > 1 {
+		r.spec.ProjectSpelling = s.Arguments[1].Text
+	}
+}
 
 // place records the position of the statement that added the latest list entry.
 func (r *blockReader) place(s *syntax.Statement) {

@@ -137,6 +137,7 @@ var recordCodecs = []recordCodec{
 	{0xf7, encodeOutdatedWrites, decodeOutdatedWrite},
 	numberRecord(0xf8, func(s *Spec) *uint8 { return &s.Recreation }),
 	textRecord(0xf9, func(s *Spec) *string { return &s.FilesOf }),
+	textRecord(0xfa, func(s *Spec) *string { return &s.ProjectSpelling }),
 }
 
 func codecOf(kind byte) *recordCodec {

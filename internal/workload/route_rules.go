@@ -34,6 +34,9 @@ func (i Ingress) IsGuarded() bool {
 	return slices.ContainsFunc(GuardRules, func(name string) bool { return i.Rule(name) != "" })
 }
 
+// HasLogin reports whether a visitor of the route has to log in.
+func (i Ingress) HasLogin() bool { return i.Rule(RuleAuth) != "" || i.Rule(RuleForwardAuth) != "" }
+
 // IsAnsweredByEdge reports whether the route passes no request to the workload.
 func (i Ingress) IsAnsweredByEdge() bool {
 	return i.Rule(RuleRedirect) != "" || i.Rule(RuleMaintenance) != ""

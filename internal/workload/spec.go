@@ -216,6 +216,8 @@ type Spec struct {
 	DependsOn      []Dependency
 	Avoid          []string // names of workloads with which this one must not share a cell
 	Project        string   // groups workloads in the CLI; the name of a Compose project
+	// ProjectSpelling is the name of a Compose project as it was written, such as my_app, if Project differs from that.
+	ProjectSpelling string
 
 	// DockerCompatible selects Docker's behaviour where Colloid's own differs: the container keeps its files (see
 	// KeepsFiles), has Docker's names and resolver address, is not restarted for being unhealthy, and reserves only what

@@ -3,6 +3,7 @@ package workload
 import (
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -39,7 +40,12 @@ func validRequestPath(p string) bool {
 	return p[0] == '/' && !strings.ContainsFunc(p, func(r rune) bool { return r <= ' ' || r >= 0x7f })
 }
 
+// composeName matches the names that Docker Compose accepts for a project.
+var composeName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]*$`)
+
 func (s *Spec) checkPolicies(l *problems) {
+	l.need(s.ProjectSpelling == "" || (s.Project != "" && composeName.MatchString(s.ProjectSpelling)), "project",
+		"invalid spelling %.80q, expected the name of a Compose project", s.ProjectSpelling)
 	l.need(s.Project == "" || ValidName(s.Project), "project", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
 		s.Project, NameLengthMax)
 	l.need(s.Restart <= RestartNever, "restart", "policy %d is unknown, expected always, on-failure or never",

@@ -82,6 +82,9 @@ func (s *Spec) ProjectName(key string) string {
 	return cmp.Or(s.Project, name)
 }
 
+// WrittenProject returns the name with which a Compose file or -p selects the workload's project, or "" if it has none.
+func (s *Spec) WrittenProject() string { return cmp.Or(s.ProjectSpelling, s.Project) }
+
 // VolumeGroup names the volumes of one replica, for example "db-0". They have one owner and are snapshotted together.
 func (s *Spec) VolumeGroup(key string, slot uint16) string {
 	return s.GroupName(key) + "-" + strconv.Itoa(int(slot))

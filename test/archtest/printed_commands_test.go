@@ -24,6 +24,8 @@ var (
 	bareCommand = regexp.MustCompile(`(?m)^ *colloid [a-z-]+ .*%`)
 	// otherCommand matches the command of another program in backquotes, if it has a variable part.
 	otherCommand = regexp.MustCompile("`(sudo|ssh|ssh-keygen|systemctl|journalctl|usermod|chown|chmod|rm|docker|restic|blockd) [^`]*%")
+	// privateCommand matches the command of a program that the packages install outside PATH.
+	privateCommand = regexp.MustCompile("`(sudo )?(backup|blockd|bpfd|consoled|controld|edged|gwd|meshd|mountd|notifyd|runnerd|volumed) [a-z-][^`]*`")
 	// singularNoun matches the aliases that the CLI accepts but never prints.
 	singularNoun = regexp.MustCompile(`^colloid\s+(backup|cell|image|release|volume)\b`)
 
@@ -152,6 +154,9 @@ func (c *commandCheck) source(t *testing.T, text string) {
 		if e, isExpression := node.(ast.Expr); isExpression && !isCovered[e] {
 			message := textOf(e)
 			c.prose(message)
+			if command := privateCommand.FindString(message); command != "" {
+				c.faults = append(c.faults, command+": name the program by its path in /usr/lib/colloid")
+			}
 			if bareCommand.MatchString(message) || otherCommand.MatchString(message) {
 				c.unquoted(message)
 			}
@@ -209,6 +214,7 @@ func TestPrintedCommandsWithFaultsAreFound(t *testing.T) {
 		"\"see `colloid status --frob`\"",
 		"\"see `colloid cluster lock now`\"",
 		"\"run `sudo rm \" + path + \"`\"",
+		"\"use `blockd export`\"",
 		`"colloid logs " + name`,
 		`cmdline.Format("colloid volumes import %s", name)`,
 		`cmdline.Format("colloid logs '%s'", name)`,

@@ -57,3 +57,31 @@ func TestProjectFilesAreReadThroughFiletree(t *testing.T) {
 		})
 	}
 }
+
+// A second loader would lack the consent that the first asks for.
+func TestOneFunctionLoadsComposeFiles(t *testing.T) {
+	var callers []string
+	for _, f := range loadTree(t) {
+		// The simulator converts texts of its own, and reads no file.
+		if f.test || strings.HasPrefix(f.path, "cli/compose/") || f.path == "test/sim/search/project.go" {
+			continue
+		}
+
+		for _, i := range f.syntax.Imports {
+			if strings.Contains(i.Path.Value, "/compose-go/") && !strings.HasSuffix(i.Path.Value, `/types"`) {
+				t.Errorf("%s: use client.App.LoadProject instead of %s", f.path, i.Path.Value)
+			}
+		}
+
+		ast.Inspect(f.syntax, func(node ast.Node) bool {
+			if n, ok := node.(*ast.SelectorExpr); ok && types.ExprString(n) == "compose.Open" {
+				callers = append(callers, f.path)
+			}
+			return true
+		})
+	}
+
+	if !slices.Equal(callers, []string{"cli/client/project.go"}) {
+		t.Errorf("compose.Open is called in %v: use client.App.LoadProject", callers)
+	}
+}

@@ -178,10 +178,16 @@ var forbidden = []struct {
 		reason: "the launcher only orchestrates processes",
 	},
 	{
-		from:   []string{"test/e2e", "test/cluster", "test/chaos", "test/demo", "test/vm"},
+		from:   []string{"test/e2e", "test/cluster", "test/chaos", "test/vm"},
 		to:     []string{"meshd", "runnerd", "internal", "cli"},
 		except: []string{"internal/testenv", "internal/canonjson", "runnerd/image/imagetest"},
 		reason: "end-to-end tests use only public interfaces",
+	},
+	{
+		from:   []string{"test/demo"},
+		to:     []string{"meshd", "runnerd", "internal", "cli"},
+		except: []string{"internal/testenv", "runnerd/image/imagetest", "cli/client", "cli/compose"},
+		reason: "the demo uses only public interfaces, and the CLI's loader of Compose files",
 	},
 	{
 		from:   []string{"cmd/runnerd-shim"},

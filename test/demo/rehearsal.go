@@ -40,7 +40,7 @@ type fault struct {
 
 // rehearse plays the rehearsal of Options.File on a new cluster.
 func rehearse(ctx context.Context, options Options) error {
-	p, err := openProject(ctx, options.File)
+	p, err := openProject(options.File)
 	if err != nil {
 		return err
 	}

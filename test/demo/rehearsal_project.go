@@ -1,7 +1,6 @@
 package demo
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -12,8 +11,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/compose-spec/compose-go/v2/cli"
 	"github.com/compose-spec/compose-go/v2/types"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
 )
 
 // extension is the key of Colloid's own settings in a Compose file.
@@ -23,6 +24,7 @@ const extension = "x-colloid"
 type project struct {
 	files     []string
 	directory string
+	loaded    *compose.Project
 	model     *types.Project
 
 	// changes has the keys that the override file sets, by service. The values are YAML.
@@ -33,30 +35,21 @@ type project struct {
 }
 
 // openProject loads a Compose file, with its override file if it has one.
-func openProject(ctx context.Context, file string) (*project, error) {
+func openProject(file string) (*project, error) {
 	file, err := filepath.Abs(file)
 	if err != nil {
 		return nil, err
 	}
 
-	p := &project{files: []string{file}, directory: filepath.Dir(file), changes: map[string]map[string]string{}, volumes: map[string]struct{}{}}
-	for _, name := range cli.DefaultOverrideFileNames {
-		override := filepath.Join(p.directory, name)
-		if _, err := os.Stat(override); err == nil && slices.Contains(cli.DefaultFileNames, filepath.Base(file)) {
-			p.files = append(p.files, override)
-			break
-		}
-	}
+	p := &project{files: compose.WithOverride(file), directory: filepath.Dir(file), changes: map[string]map[string]string{}, volumes: map[string]struct{}{}}
 
-	options, err := cli.NewProjectOptions(p.files, cli.WithOsEnv, cli.WithEnvFiles(), cli.WithDotEnv, cli.WithDefaultProfiles(),
-		cli.WithResolvedPaths(false), cli.WithoutEnvironmentResolution)
-	if err == nil {
-		p.model, err = options.LoadProject(ctx)
-	}
+	operator := &client.App{Environment: client.Environment{Input: os.Stdin, Errors: os.Stderr, Variable: os.Getenv}}
+	p.loaded, err = operator.LoadProject(compose.Options{Files: p.files}, nil)
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", file, err)
+		return nil, err
 	}
 
+	p.model = p.loaded.Model()
 	for _, name := range p.model.ServiceNames() {
 		s := p.model.Services[name]
 		p.changes[name] = map[string]string{}
@@ -91,13 +84,8 @@ var systemPath = regexp.MustCompile(`^/(proc|sys|dev|run|var/run|etc/(localtime|
 func (p *project) replaceHostPaths(s types.ServiceConfig) {
 	var mounts []types.ServiceVolumeConfig
 	for _, m := range s.Volumes {
-		if options := p.model.Volumes[m.Source].DriverOpts; strings.Contains(options["o"], "bind") {
-			m.Type, m.Source = types.VolumeTypeBind, options["device"]
-		}
-
 		source := filepath.Clean(m.Source)
-		isOutside := filepath.IsAbs(source) && !strings.HasPrefix(source+"/", p.directory+"/")
-		isHostPath := isOutside || strings.HasPrefix(source, "~")
+		isHostPath := p.loaded.IsWrittenAbsolute(source) && !strings.HasPrefix(source+"/", p.directory+"/")
 		if m.Type != types.VolumeTypeBind || !isHostPath || systemPath.MatchString(source) {
 			continue
 		}

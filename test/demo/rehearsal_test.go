@@ -26,7 +26,7 @@ volumes: {cache: {}, bound: {driver_opts: {type: none, o: bind, device: /opt/app
 `
 	file, override := filepath.Join(t.TempDir(), "compose.yaml"), filepath.Join(t.TempDir(), "lab.yaml")
 	os.WriteFile(file, []byte(text), 0o600)
-	p, err := openProject(t.Context(), file)
+	p, err := openProject(file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,9 +54,29 @@ volumes: {cache: {}, bound: {driver_opts: {type: none, o: bind, device: /opt/app
 		}
 	}
 
-	for _, part := range []string{"/opt/appdata/tv", "~/media", "devices", "192.168.1.5", "constraints", "access rules", "certificates"} {
+	for _, part := range []string{"/opt/appdata/tv", "/media", "devices", "192.168.1.5", "constraints", "access rules", "certificates"} {
 		if !strings.Contains(strings.Join(p.omissions, "\n"), part) {
 			t.Errorf("%q is not among the omissions %q", part, p.omissions)
+		}
+	}
+}
+
+func TestRehearsalReadsNoPrivateFile(t *testing.T) {
+	home := t.TempDir()
+	t.Setenv("HOME", home)
+	key := filepath.Join(home, ".ssh", "key")
+	os.Mkdir(filepath.Dir(key), 0o700)
+	os.WriteFile(key, []byte("top secret!\n"), 0o600)
+
+	for _, text := range []string{
+		"services: {a: {image: a, env_file: KEY}}",
+		"services: {a: {image: a, label_file: KEY}}",
+		"include: [{path: compose.yaml, env_file: KEY}]",
+	} {
+		file := filepath.Join(t.TempDir(), "compose.yaml")
+		os.WriteFile(file, []byte(strings.ReplaceAll(text, "KEY", key)), 0o600)
+		if _, err := openProject(file); err == nil || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%s: got %v", text, err)
 		}
 	}
 }

@@ -26,6 +26,12 @@ var plannerMutants = []mutant{
 		suite: guardTable,
 	},
 	{
+		name:  "project-takes-a-neighbours-volume",
+		file:  "cli/workloads/boundary.go",
+		edits: []edit{{`(r.Project != "" && r.mounts(v.Name))`, "r.mounts(v.Name)"}},
+		suite: suite{"cli/deploy/commandtest", "TestNeighbourChangesNoCommand"},
+	},
+	{
 		name:  "planner-asks-nothing",
 		file:  "cli/deploy/review.go",
 		edits: []edit{{"mustAsk || len(c.At(plan.LevelAsk)) > 0", "mustAsk"}},

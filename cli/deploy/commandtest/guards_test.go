@@ -1,6 +1,8 @@
 package commandtest
 
 import (
+	"encoding/json"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -8,6 +10,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/plan"
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/internal/workload"
@@ -19,6 +22,7 @@ import (
 // The commands that can bring about a change. See scenario.stage for what each needs first.
 const (
 	apply    = "apply -f FILE"
+	up       = "up -d -f FILE"
 	dryRun   = "apply -f FILE --dry-run"
 	fromFile = "resolve shop-db --from-file FILE"
 	take     = "resolve shop-db --take 2"
@@ -35,6 +39,7 @@ type scenario struct {
 	level         plan.Level
 	says          string
 	before, after string // files
+	neighbours    string // a native file that is applied before those
 	prepare       func(*laptop)
 
 	through []string // the commands that must notice it
@@ -75,6 +80,11 @@ func scenarios() []scenario {
 			before: db("mount /srv/a /a host=host1"), after: db("mount /srv/a /a host=host2"), through: updates, spares: forced,
 		},
 		{
+			code: plan.CodeHostReplaced, level: refuse, says: "from an earlier installation of host1",
+			before: block("spread blog-web", "mount /srv /srv host=host1") + db(""), after: db("mount /srv/a /a host=host1"),
+			through: []string{apply, fromFile, rollback, run + " true"}, spares: forced[:1],
+		},
+		{
 			code: plan.CodeFileReplaced, level: refuse, says: "would become a directory",
 			before: db("file /conf from literal a"), after: db("volume conf /conf from=conf"), through: []string{apply, fromFile},
 		},
@@ -88,7 +98,7 @@ func scenarios() []scenario {
 		},
 		{
 			code: plan.CodeAuthService, level: refuse, says: "forward_auth names sso",
-			after: db(guarded), through: []string{dataFrom}, spares: []string{restore},
+			after: db(guarded), through: []string{dataFrom + " --dry-run", dataFrom}, spares: []string{restore},
 		},
 		{
 			code: plan.CodeDataLeft, level: refuse, says: "may move the service to another host", prepare: hasCache,
@@ -190,8 +200,8 @@ func scenarios() []scenario {
 			before: service("old", ""), after: service("db", ""), through: []string{apply + " --remove-orphans", rollback + " --remove-orphans"},
 		},
 		{
-			code: plan.CodeSharedName, level: note, says: "both answer to db",
-			before: block("spread blog-db", "alias db") + db(""), after: db("alias db"), through: allUpdates,
+			code: plan.CodeSharedName, level: note, says: "both answer to sql",
+			before: block("spread blog-db", "alias sql") + db(""), after: db("alias sql"), through: allUpdates,
 		},
 		{
 			code: plan.CodeRouteOpened, level: note, says: "no longer be guarded by allow=",
@@ -226,6 +236,72 @@ func TestEveryGuardHoldsInEveryCommand(t *testing.T) {
 	}
 }
 
+// yieldToForce lists the refusals that an operator may know better about.
+var yieldToForce = []plan.Code{
+	plan.CodeWouldWait, plan.CodeMountChanged, plan.CodeDataHidden, plan.CodeHostChanged, plan.CodeHostReplaced, plan.CodeFileReplaced,
+	plan.CodeVIPTarget, plan.CodeAuthService, plan.CodeDataLeft, plan.CodeUnreadGroup,
+}
+
+func TestEveryGuardHoldsInUp(t *testing.T) {
+	testenv.Full(t)
+	for _, s := range scenarios() {
+		at := slices.IndexFunc(s.through, func(command string) bool { return strings.HasPrefix(command, apply) })
+		if at < 0 {
+			continue
+		}
+
+		command := up + strings.TrimPrefix(s.through[at], apply)
+		if slices.Contains(yieldToForce, s.code) {
+			s.spares = []string{command + " --force"}
+		}
+		s.before, s.neighbours = asCompose(s.before)
+		s.after, _ = asCompose(s.after)
+
+		t.Run(string(s.code), func(t *testing.T) {
+			before := s.deployBefore(t)
+			for _, flag := range []string{"", " --force"} {
+				l := s.newLaptop(t)
+				l.State = before.Clone()
+				s.stage(l, s.through[at], nil)
+				s.check(l, command+flag)
+			}
+		})
+	}
+}
+
+var blockOfShop = regexp.MustCompile(`^\w+ shop-(\w+) { project shop; image (\S+); (.*) }\n`)
+
+// asCompose returns the project shop of a file as a Compose file, and the file's other lines.
+func asCompose(text string) (project, others string) {
+	if isCompose(text) {
+		return text, ""
+	}
+
+	services := map[string]any{}
+	for line := range strings.Lines(text) {
+		parts := blockOfShop.FindStringSubmatch(line)
+		if parts == nil {
+			others += line
+			continue
+		}
+
+		native := map[string][]string{}
+		for statement := range strings.SplitSeq(parts[3], "; ") {
+			if key, arguments, ok := strings.Cut(statement, " "); ok {
+				native[key] = append(native[key], arguments)
+			}
+		}
+		services[parts[1]] = map[string]any{"image": parts[2], "x-colloid": native}
+	}
+
+	encoded, _ := json.Marshal(services)
+	return "name: shop\nnetworks: {default: {name: default}}\nservices: " + string(encoded), others
+}
+
+func snapshotOfFirstRelease(string, *volumepb.Request) []*volumepb.Summary {
+	return []*volumepb.Summary{{Id: []byte{1}, Time: 1, Used: true, Label: &volumepb.Label{Release: 1}}}
+}
+
 func (s scenario) check(l *laptop, command string) {
 	r := l.run(command, s.after)
 	isNoticed := strings.Contains(r.Output+r.Errors, s.says)
@@ -233,6 +309,10 @@ func (s scenario) check(l *laptop, command string) {
 	goesOn := l.Writes > 0 || asks || r.Exit == exit.OK
 
 	switch {
+	case slices.Contains(s.spares, command) && strings.HasSuffix(command, "--force"):
+		if !isNoticed || !goesOn || !strings.Contains(r.Errors, "--force overrides") {
+			l.t.Errorf("%s does not go on with a warning: %+v", command, r)
+		}
 	case slices.Contains(s.spares, command):
 		if isNoticed || !goesOn {
 			l.t.Errorf("%s is not spared: %+v", command, r)
@@ -271,12 +351,17 @@ func (s scenario) revisions(t *testing.T) (revisions []api.Revision) {
 
 func (s scenario) deployBefore(t *testing.T) clitest.State {
 	l := s.newLaptop(t)
+	l.must(apply, s.neighbours)
 	l.must(apply, s.before)
 
 	const key = "stateful.shop-db"
 	switch s.code {
 	case plan.CodeUnsigned:
 		l.Store.Heads[key] = []*trust.Statement{trusttest.Sign(l.Store, "stranger", key, l.Store.Heads[key][0].Value)}
+	case plan.CodeHostReplaced:
+		spec := l.Held("spread.blog-web")
+		l.Drop("spread.blog-web")
+		l.holdChanged("spread.blog-web", spec, func(spec *workload.Spec) { spec.HostMounts[0].Cell = 1 })
 	case plan.CodeRestoring:
 		spec := l.Held(key)
 		l.Drop(key)
@@ -306,9 +391,7 @@ func (s scenario) stage(l *laptop, command string, revisions []api.Revision) {
 	case is(rollback):
 		l.Hold(block("spread shop-extra", "")) // so that the project exists
 		l.Releases = []api.Release{{Project: "shop", Number: 1, ID: "1", Revisions: revisions}}
-		l.Volumed = func(string, *volumepb.Request) []*volumepb.Summary {
-			return []*volumepb.Summary{{Id: []byte{1}, Time: 1, Used: true, Label: &volumepb.Label{Release: 1}}}
-		}
+		l.Volumed = snapshotOfFirstRelease
 
 	case is(restore):
 		for _, r := range revisions {

@@ -42,14 +42,35 @@ func Match(lines []workload.Ingress, route workload.Ingress) int {
 //
 // If the guards do not fit into the earlier revision, the result is a copy of the applied one.
 func WithGuardsOf(earlier, applied *workload.Spec) *workload.Spec {
+	spec := withGuards(earlier, applied.Ingress)
+	if spec.Validate() != nil && earlier.Validate() == nil {
+		return new(*applied)
+	}
+	return spec
+}
+
+// WithPasswordsOf returns an earlier revision with the values of auth= that some current lines have. The result may be invalid.
+func WithPasswordsOf(earlier *workload.Spec, current []workload.Ingress) *workload.Spec {
+	isOtherGuard := func(rule workload.RouteRule) bool {
+		return rule.Name != workload.RuleAuth && slices.Contains(KeptRules, rule.Name)
+	}
+
+	lines := slices.Clone(current)
+	for i, line := range lines {
+		lines[i].Rules = slices.DeleteFunc(slices.Clone(line.Rules), isOtherGuard)
+	}
+	return withGuards(earlier, lines)
+}
+
+func withGuards(earlier *workload.Spec, applied []workload.Ingress) *workload.Spec {
 	spec := new(*earlier)
-	if !slices.ContainsFunc(applied.Ingress, workload.Ingress.IsGuarded) {
+	if !slices.ContainsFunc(applied, workload.Ingress.IsGuarded) {
 		return spec
 	}
 
 	// A new line may guard a part of an earlier route. Any other new line would expose more of the earlier revision.
 	spec.Ingress = slices.Clone(earlier.Ingress)
-	for _, line := range applied.Ingress {
+	for _, line := range applied {
 		at := Match(earlier.Ingress, line)
 		if line.IsGuarded() && at >= 0 && earlier.Ingress[at].Name() != line.Name() {
 			outer := earlier.Ingress[at]
@@ -59,13 +80,9 @@ func WithGuardsOf(earlier, applied *workload.Spec) *workload.Spec {
 	}
 
 	for i, line := range spec.Ingress {
-		if at := Match(applied.Ingress, line); at >= 0 {
-			spec.Ingress[i] = guardLike(line, applied.Ingress[at])
+		if at := Match(applied, line); at >= 0 {
+			spec.Ingress[i] = guardLike(line, applied[at])
 		}
-	}
-
-	if spec.Validate() != nil && earlier.Validate() == nil {
-		return new(*applied)
 	}
 	return spec
 }

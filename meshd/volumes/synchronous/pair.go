@@ -118,5 +118,5 @@ func (r reporter) reportUnmergedWrites(cell wire.CellID) {
 	r.raise(api.AlarmVolumeConflict.Critical(
 		fmt.Sprintf("%v went on alone while another host was promoted, so the volume lacks any writes from that time", cell),
 		fmt.Sprintf("That host keeps its old data in /var/lib/colloid/blockd/groups/%s.*%s. "+
-			"Read the data with `blockd export`. Deleting the directory clears this alarm.", r.name, blockpb.UnmergedSuffix)).ForCell(cell))
+			"Read the data with `/usr/lib/colloid/blockd export`. Deleting the directory clears this alarm.", r.name, blockpb.UnmergedSuffix)).ForCell(cell))
 }

@@ -110,7 +110,7 @@ func (t triage) recoveryHint() string {
 
 // salvageHint says how to get the data of a volume that no replica can continue.
 func (t triage) salvageHint() string {
-	return fmt.Sprintf("As a last resort, copy the data out with `%s`, or with `blockd export` on a host. "+
+	return fmt.Sprintf("As a last resort, copy the data out with `%s`, or with `/usr/lib/colloid/blockd export` on a host. "+
 		"Then import the data into a volume with another name.",
 		cmdline.Format("colloid volumes export %s FILE --snapshot ID", t.name))
 }
