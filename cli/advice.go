@@ -40,8 +40,10 @@ func flagsFor(running *cobra.Command, advice []string) []string {
 		(isListed("down ps logs exec restart stop start scale kill cp", advice[0]) && !namesWorkload)
 
 	files, _ := running.Flags().GetStringArray("file")
-	takesFiles := isListed("apply run", advice[0]) || len(files) == 0 || compose.IsFile(files[0]) || running.GroupID == composeGroup
-	if isOnProject && takesFiles && !namesProject && running.Flags().Lookup("project-name") != nil {
+	isCompose := len(files) == 0 || compose.IsFile(files[0]) || running.GroupID == composeGroup
+	takesFiles := isCompose || isListed("apply run", advice[0])
+	lacksProject := isOnProject && !namesProject
+	if lacksProject && takesFiles && running.Flags().Lookup("project-name") != nil {
 		flags = append(flags, setFlags(running, "-f", "-p", "--project-directory", "--profile", "--env-file")...)
 	}
 	return flags

@@ -72,7 +72,9 @@ func isRedefined(st *Step) bool { return st.isRedefined }
 
 // isOnlyScaled reports whether a step only adds, removes or replaces instances.
 func isOnlyScaled(st *Step) bool {
-	return (isWritten(st) || st.awaitsForce) && !st.isRedefined && st.Result != Retried && st.Result != Resolved
+	isResubmitted := st.Result == Retried || st.Result == Resolved
+	isChanged := isWritten(st) || st.awaitsForce
+	return isChanged && !st.isRedefined && !isResubmitted
 }
 
 // Guards returns the codes of all guards.

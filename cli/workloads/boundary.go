@@ -197,7 +197,8 @@ func (b boundary) search(group string, unmounted, all []compose.Resource, member
 
 	// A volume with `name:` can have given the project's group any name.
 	wanted := slices.DeleteFunc(slices.Clone(unmounted), func(v compose.Resource) bool {
-		return v.Name == group || (v.IsExplicit && !isOwn) || b.isForeignPlant(group, v.Name)
+		mayBeForeign := v.IsExplicit && !isOwn
+		return v.Name == group || mayBeForeign || b.isForeignPlant(group, v.Name)
 	})
 	if len(wanted) == 0 {
 		return nil, false

@@ -32,7 +32,8 @@ func WithFlags(message string, flagsFor func(command []string) []string) string 
 	parts := strings.Split(message, "`")
 	for i := 1; i < len(parts)-1; i++ {
 		words := strings.Fields(parts[i])
-		if !strings.HasPrefix(parts[i], program) || len(words) < 2 || words[0] != program || words[1][0] == '-' {
+		isCommand := strings.HasPrefix(parts[i], program) && len(words) >= 2 && words[0] == program
+		if !isCommand || words[1][0] == '-' {
 			continue
 		}
 
