@@ -2,12 +2,16 @@ package daemon
 
 import (
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/safepath"
+	"colloid.net/meshd/daemon/storage"
 	"colloid.net/meshd/workloads/blobs"
 )
 
@@ -76,8 +80,60 @@ func (f *bodyFiles) write(id blobs.ID, sealed []byte) error {
 		return err
 	}
 
-	if err := safepath.WriteFile(f.path(id), sealed, 0o600); err != nil {
+	err := safepath.WriteFile(f.path(id), sealed, 0o600)
+	if err == nil {
+		f.refillSpares()
+	}
+	for n := 0; n < spareCount && storage.IsNoSpace(err); n++ {
+		if f.useSpare(n, id, sealed) == nil {
+			err = nil
+		}
+	}
+	if err != nil {
 		return err
 	}
 	return safepath.SyncDirectory(filepath.Dir(f.directory))
+}
+
+// A rollback stores its plan and its release as bodies, and must work on a full disk. Blocks that meshd frees there may go to
+// ext4's reserve for root, so it keeps files that have their blocks already.
+const (
+	spareCount = 8
+	spareSize  = 128 << 10
+)
+
+func (f *bodyFiles) sparePath(n int) string { return fmt.Sprintf("%s.spare%d", f.directory, n) }
+
+// refillSpares creates the missing spare files, as far as the disk allows.
+func (f *bodyFiles) refillSpares() {
+	for n := range spareCount {
+		spare, err := os.OpenFile(f.sparePath(n), os.O_WRONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+		if err != nil {
+			return
+		}
+
+		_ = unix.Fallocate(int(spare.Fd()), 0, 0, spareSize) // the next body tries again
+		spare.Close()
+	}
+}
+
+// useSpare turns a spare file into the file of a body.
+func (f *bodyFiles) useSpare(n int, id blobs.ID, sealed []byte) error {
+	spare, err := os.OpenFile(f.sparePath(n), os.O_WRONLY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	defer spare.Close()
+
+	if _, err := spare.Write(sealed); err != nil {
+		return err
+	}
+	if err := errors.Join(spare.Truncate(int64(len(sealed))), spare.Sync()); err != nil {
+		return err
+	}
+
+	if err := os.Rename(spare.Name(), f.path(id)); err != nil {
+		return err
+	}
+	return safepath.SyncDirectory(f.directory)
 }

@@ -214,8 +214,8 @@ func TestRenewedIdentityIsNamed(t *testing.T) {
 	}{
 		"cell_id damaged":     {func(f *fixture) { f.damage(t, nameIdentity, flipLast) }, true},
 		"cell_id missing":     {func(f *fixture) { os.Remove(f.file(nameIdentity)) }, true},
-		"incarnation damaged": {func(f *fixture) { f.damage(t, nameIncarnation, flipLast) }, true},
-		"incarnation missing": {func(f *fixture) { os.Remove(f.file(nameIncarnation)) }, true},
+		"incarnation damaged": {func(f *fixture) { f.damageIncarnation(t, flipLast) }, true},
+		"incarnation missing": {(*fixture).removeIncarnation, true},
 		"another machine":     {func(f *fixture) { f.setMachine(t, "another") }, false},
 	} {
 		f := lived(t)

@@ -332,7 +332,10 @@ func TestNoSpaceIsRecognisable(t *testing.T) {
 // Covers: F1.
 func TestIdentityReplacementSurvivesPowerCut(t *testing.T) {
 	for name, break_ := range map[string]func(*memoryDisk){
-		"missing": func(disk *memoryDisk) { disk.Remove(nameIncarnation) },
+		"missing": func(disk *memoryDisk) {
+			disk.Remove(nameIncarnation)
+			disk.Remove(nameIncarnationCopy)
+		},
 		"exhausted": func(disk *memoryDisk) {
 			w := newWriter(disk)
 			w.replace(nameIncarnation, kindIncarnation, marshalIncarnation(IncarnationMax))

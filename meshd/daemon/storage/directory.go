@@ -17,6 +17,7 @@ import (
 const (
 	nameIdentity         = "cell_id"
 	nameIncarnation      = "incarnation"
+	nameIncarnationCopy  = "incarnation.copy"
 	nameCluster          = "cluster"
 	namePeers            = "peers"
 	nameSnapshot         = "state.snapshot"

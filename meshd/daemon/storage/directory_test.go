@@ -163,7 +163,7 @@ func TestFilesAreForTheOwnerOnly(t *testing.T) {
 		}
 	}
 
-	want := []string{nameBallast, nameIdentity, nameCluster, nameIncarnation, nameInventory,
+	want := []string{nameBallast, nameIdentity, nameCluster, nameIncarnation, nameIncarnationCopy, nameInventory,
 		nameLock, namePeers, nameSnapshot, nameLog}
 	if !slices.Equal(names, want) {
 		t.Errorf("files %v, want %v", names, want)
@@ -259,9 +259,9 @@ func flipLast(data []byte) []byte { data[len(data)-1] ^= 1; return data }
 // Covers: F1.
 func TestDamagedIncarnationMeansANewID(t *testing.T) {
 	for name, break_ := range map[string]func(*fixture){
-		"damaged":  func(f *fixture) { f.damage(t, nameIncarnation, flipLast) },
-		"empty":    func(f *fixture) { f.damage(t, nameIncarnation, func([]byte) []byte { return nil }) },
-		"missing":  func(f *fixture) { os.Remove(filepath.Join(f.path, nameIncarnation)) },
+		"damaged":  func(f *fixture) { f.damageIncarnation(t, flipLast) },
+		"empty":    func(f *fixture) { f.damageIncarnation(t, func([]byte) []byte { return nil }) },
+		"missing":  (*fixture).removeIncarnation,
 		"identity": func(f *fixture) { f.damage(t, nameIdentity, flipLast) },
 	} {
 		f := newFixture(t)

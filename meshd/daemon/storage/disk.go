@@ -17,6 +17,8 @@ type disk interface {
 	Create(name string) (diskFile, error)
 	// Append opens an existing file for writing at its end.
 	Append(name string) (diskFile, error)
+	// Overwrite durably replaces the beginning of an existing file.
+	Overwrite(name string, data []byte) error
 	// Read returns a file's content, which must be at most limit bytes.
 	Read(name string, limit int64) ([]byte, error)
 	// Size returns the size of a file.
@@ -103,6 +105,16 @@ func (d *systemDisk) Append(name string) (diskFile, error) {
 		return nil, err
 	}
 	return systemFile{f}, nil
+}
+
+func (d *systemDisk) Overwrite(name string, data []byte) error {
+	f, err := d.open(name, os.O_WRONLY|unix.O_DSYNC)
+	if err != nil {
+		return err
+	}
+
+	_, err = f.Write(data)
+	return errors.Join(err, f.Close())
 }
 
 func (d *systemDisk) Read(name string, limit int64) ([]byte, error) {

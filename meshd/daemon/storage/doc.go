@@ -1,7 +1,7 @@
 // Package storage persists a cell's state in one directory:
 //
 //	cell_id         cell ID, secret, MAC and machine-id
-//	incarnation     run number, raised and synced before Open returns
+//	incarnation     run number, raised and synced before Open returns; .copy is its second slot
 //	cluster         cluster secret, joined flag, founder and local key
 //	peers           up to 64 last known contacts
 //	state.snapshot  replicated state; .previous is the older generation
@@ -12,7 +12,8 @@
 //	ballast         1 MiB released for small files when the disk is full
 //	lock            held by the running daemon; contains its PID
 //
-// The log is append-only and the other files are replaced atomically. Each has a format version and a checksum. After a
+// The log is append-only, the incarnation is overwritten, and the other files are replaced atomically.
+// Each has a format version and a checksum. After a
 // crash, Open finds either the old or the new content of each file, and every acknowledged write.
 //
 // One goroutine does all writing. Save methods queue a copy of their data and result in exactly one call to

@@ -129,7 +129,7 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 		}
 	}
 
-	if err := l.raise(incarnation + 1); err != nil {
+	if err := l.writer.saveIncarnation(incarnation + 1); err != nil {
 		return err
 	}
 
@@ -142,25 +142,6 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 	l.loaded.Seed = id.secret
 	l.loaded.Self, l.loaded.SecretHash, l.loaded.Incarnation = id.cell, id.hash(), incarnation+1
 	return nil
-}
-
-func (l *loader) raise(incarnation uint32) error {
-	err := l.writer.replace(nameIncarnation, kindIncarnation, marshalIncarnation(incarnation))
-	if err == nil {
-		l.writer.incarnation = incarnation
-	}
-	return err
-}
-
-func (l *loader) readIncarnation() (n uint32, known bool, err error) {
-	payload, err := l.read(nameIncarnation, kindIncarnation, smallFileMax)
-	if err == nil && payload != nil {
-		n, err = parseIncarnation(payload)
-	}
-	if errors.Is(err, ErrDamaged) {
-		return 0, false, nil // handled by identify
-	}
-	return n, err == nil && payload != nil, err
 }
 
 func (l *loader) readIdentity() (id identity, found bool, err error) {

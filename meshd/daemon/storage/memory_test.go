@@ -278,3 +278,19 @@ func (f *memoryFile) Close() error {
 	defer f.disk.mutex.Unlock()
 	return f.disk.step()
 }
+
+// Overwrite tears the file if it fails.
+func (d *memoryDisk) Overwrite(name string, data []byte) error {
+	d.mutex.Lock()
+	defer d.mutex.Unlock()
+	if d.off {
+		return errCrash
+	}
+
+	err := d.step()
+	if err != nil {
+		data = make([]byte, len(data))
+	}
+	d.live[name].data, d.live[name].synced = slices.Clone(data), slices.Clone(data)
+	return err
+}

@@ -24,7 +24,7 @@ const watchInterval = 2 * time.Second
 
 // guarded lists the watched files.
 var guarded = [...]string{
-	nameIdentity, nameIncarnation, nameCluster, namePeers, nameInventory, nameJoining, nameSnapshot, nameLog, nameLock,
+	nameIdentity, nameIncarnation, nameIncarnationCopy, nameCluster, namePeers, nameInventory, nameJoining, nameSnapshot, nameLog, nameLock,
 }
 
 // stamp is the metadata used to detect a changed file. The zero stamp means that there is no file.
@@ -299,7 +299,7 @@ var ErrUnusable = errors.New("storage: unusable state directory")
 func checkFiles(path string) error {
 	for _, name := range [...]string{
 		nameIdentity, nameIncarnation, nameCluster, namePeers, nameSnapshot, nameSnapshotPrevious, nameLog,
-		nameLogPrevious, nameInventory, nameJoining, nameBallast, nameLock,
+		nameLogPrevious, nameInventory, nameJoining, nameBallast, nameLock, nameIncarnationCopy,
 	} {
 		for _, name := range [...]string{name, name + suffixTemporary} {
 			file := filepath.Join(path, name)

@@ -154,6 +154,9 @@ func (d *Directory) perform(q *queue) {
 	if unusable == nil {
 		w.ensureBallast()
 	}
+	if unusable == nil && w.inventory.bootID != w.bootID { // the disk was full at the start
+		w.updateInventory()
+	}
 }
 
 // saveCluster replaces the cluster file. The old cluster's snapshot and log cannot load into the new one, because the
@@ -232,11 +235,7 @@ func (w *writer) raiseIncarnation(incarnation uint32) error {
 	if incarnation <= w.incarnation {
 		return nil
 	}
-	if err := w.replace(nameIncarnation, kindIncarnation, marshalIncarnation(incarnation)); err != nil {
-		return err
-	}
-	w.incarnation = incarnation
-	return nil
+	return w.saveIncarnation(incarnation)
 }
 
 func (w *writer) removeIdentity() error { return w.remove(nameIdentity) }
@@ -246,7 +245,7 @@ func (w *writer) discardIdentity() error {
 	if err := w.removeIdentity(); err != nil {
 		return err
 	}
-	return w.replace(nameIncarnation, kindIncarnation, marshalIncarnation(IncarnationMax))
+	return w.saveIncarnation(IncarnationMax)
 }
 
 // remove deletes a small file.
