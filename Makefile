@@ -86,7 +86,7 @@ chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root
 	@bin/colloid-lab chaos run --report bin/chaos-report.json $(ARGS)
 
 .PHONY: year
-year: lab ## live through releases and failures on three hosts with systemd; needs root; HOSTS=2; ARGS="--seed 7 --events 50"
+year: lab ## live through releases and failures on three hosts with systemd; needs root; HOSTS=1 or 2; ARGS="--seed 7 --events 50"
 	@.ci/install .ci/packages .ci/packages-full
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./test/chaos/shop
 	@bin/colloid-lab year $(if $(HOSTS),--hosts $(HOSTS)) $(ARGS)

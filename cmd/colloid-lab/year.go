@@ -29,7 +29,7 @@ func (l *lab) year() *cobra.Command {
 	year := chaos.YearOptions{Output: os.Stdout}
 	flags := command.Flags()
 	flags.IntVar(&year.Events, "events", 0, "number of events (default: one of each kind)")
-	flags.IntVar(&year.Hosts, "hosts", 3, hostsUsage)
+	flags.IntVar(&year.Hosts, "hosts", 3, "number of hosts: 3, 2 with a witness, or 1")
 	flags.Uint64Var(&options.Seed, "seed", 0, "seed that selects the events (default: from the clock)")
 	flags.StringVar(&layoutName, "layout", "lan", layoutUsage)
 	flags.StringVar(&year.Packages, "packages", "", `directory with the output of "make packages" (default: package the binaries)`)
@@ -41,8 +41,8 @@ func (l *lab) year() *cobra.Command {
 		if year.Events < 0 || options.Timeout < 0 || year.Interval <= 0 {
 			return errors.New("--interval must be positive, and --events and --timeout must not be negative")
 		}
-		if err := checkHosts(year.Hosts); err != nil {
-			return err
+		if year.Hosts < 1 || year.Hosts > 3 {
+			return errors.New("--hosts must be 1, 2 or 3")
 		}
 
 		layout, err := cluster.FindLayout(layoutName)

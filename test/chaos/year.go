@@ -22,7 +22,7 @@ import (
 
 // YearOptions configure Year. Interval and Output are required.
 type YearOptions struct {
-	Hosts    int            // 2 for two hosts and a witness; default 3
+	Hosts    int            // 1, or 2 for two hosts and a witness; default 3
 	Events   int            // how many to draw; 0 means one of each kind
 	Kinds    []string       // the kinds to draw from; empty means all of YearKinds
 	Packages string         // directory of the release to install; if empty, Options.Binaries are packaged
@@ -35,7 +35,7 @@ type YearOptions struct {
 // deploys a shop, and plays events that Options.Seed selects, while outside clients judge the result. It uses only the
 // public CLI, and needs the program shop in Options.Binaries.
 func Year(options YearOptions) (Scenario, error) {
-	kinds, err := selectEvents(options.Kinds)
+	kinds, err := selectEvents(options.Kinds, options.Hosts)
 	if err != nil {
 		return Scenario{}, err
 	}
@@ -104,7 +104,8 @@ func (y *year) playEvent(e drawnEvent) {
 	y.label = e.name
 	defer func() { y.downtime[y.label] = append(y.downtime[y.label], y.judge.TakeOutages(time.Now())) }()
 
-	if isPlanned, isSmooth := smoothEvents[e.name]; isSmooth {
+	takesAllHosts := len(y.hosts) == 1 && (e.name == "reboot" || e.name == "power-cut")
+	if isPlanned, isSmooth := smoothEvents[e.name]; isSmooth && !takesAllHosts {
 		stop := y.startVisitors(isPlanned)
 		defer stop()
 	}

@@ -60,7 +60,16 @@ func YearKinds() (names []string) {
 	return names
 }
 
-func selectEvents(names []string) (selected []event, err error) {
+// loneKinds are the kinds of event that need no second host.
+var loneKinds = []string{
+	"release", "bad-release", "rollback", "bad-migration", "interrupted-restore", "restore-to-time", "preview", "new-secret",
+	"rename", "hiccup", "reboot", "power-cut", "full-disk", "lost-cluster",
+}
+
+func selectEvents(names []string, hosts int) (selected []event, err error) {
+	if len(names) == 0 && hosts == 1 {
+		names = loneKinds
+	}
 	if len(names) == 0 {
 		return yearEvents, nil
 	}
@@ -69,6 +78,9 @@ func selectEvents(names []string) (selected []event, err error) {
 		i := slices.Index(YearKinds(), name)
 		if i < 0 {
 			return nil, fmt.Errorf("unknown kind of event %q: choose from %s", name, strings.Join(YearKinds(), ", "))
+		}
+		if hosts == 1 && !slices.Contains(loneKinds, name) {
+			return nil, fmt.Errorf("%s is not played on one host: choose from %s", name, strings.Join(loneKinds, ", "))
 		}
 		selected = append(selected, yearEvents[i])
 	}
@@ -117,7 +129,7 @@ func (y *year) victim() (*cluster.Host, string) {
 	})
 	y.must(expect(i >= 0, "no host has the database: %+v", status.Volumes))
 
-	if y.random.IntN(2) == 0 {
+	if len(y.hosts) == 1 || y.random.IntN(2) == 0 {
 		y.label += ", database's host"
 		y.note("%s has the database", y.hosts[i].Name)
 	} else {

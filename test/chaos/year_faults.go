@@ -95,6 +95,7 @@ func (y *year) reboot(h *cluster.Host) hostFault {
 		y.note("%s reboots", h.Name)
 		y.clients.excuseEdge(h)
 		defer y.note("%s is up", h.Name)
+		defer y.noteBoot()
 		return h.Reboot(y.ctx)
 	}
 }
@@ -113,7 +114,15 @@ func (y *year) powerOff(h *cluster.Host) error {
 
 func (y *year) powerOn(h *cluster.Host) error {
 	y.note("%s has power again", h.Name)
+	defer y.noteBoot()
 	return h.PowerOn(y.ctx)
+}
+
+// noteBoot excuses the downtime so far if the cluster has no other host.
+func (y *year) noteBoot() {
+	if len(y.hosts) == 1 {
+		y.judge.Booted(time.Now())
+	}
 }
 
 // fullDisk lets something other than Colloid take all free space for a while.

@@ -104,10 +104,11 @@ func (y *year) createCluster() {
 	}
 
 	y.operate("colloid init root@host1")
-	if len(y.hosts) == 2 {
+	switch len(y.hosts) {
+	case 2:
 		y.operate("colloid cells add root@host2")
 		y.addWitness()
-	} else {
+	case 3:
 		y.operate("colloid cells add root@host2 root@host3")
 	}
 

@@ -47,6 +47,7 @@ type Judge struct {
 	failingSince map[string]time.Time            // by service, for those whose last request failed
 	outages      map[string]Outage               // by service, since the last call of TakeOutages
 	needs        map[string][]string             // by service, the names of the workloads without which it fails
+	booted       time.Time                       // see Booted
 	lastRestore  map[string]time.Time            // by service, of the last status that showed one of them in a restore
 	disturbed    bool
 	alarmedSince time.Time // zero unless there is a critical alarm while nothing is wrong
@@ -300,7 +301,8 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 
 	for service, since := range j.failingSince {
 		isOverdue := requested.Sub(since) >= patience && requested.Sub(j.lastRestore[service]) >= patience
-		if !status.NeedsHuman && isOverdue {
+		hasJustBooted := requested.Sub(j.booted) < patience
+		if !status.NeedsHuman && isOverdue && !hasJustBooted {
 			j.violate(Truthful, "requests for %s have failed since %s, but status asks for no attention", service, clock(since))
 		}
 	}
@@ -349,7 +351,8 @@ func FullProtection(status *api.Status, cells, volumes int) error {
 	}
 
 	for _, v := range status.Volumes {
-		lossless := v.Replication == "sync" && v.Failover == "quorum" && len(v.Replicas) == cells
+		hasBestFailover := v.Failover == "quorum" || cells == 1
+		lossless := v.Replication == "sync" && hasBestFailover && len(v.Replicas) == cells
 		if !lossless || v.State != "ok" {
 			return fmt.Errorf("volume %s is %s, with replication %q, failover %q and %d replicas",
 				v.Name, v.State, v.Replication, v.Failover, len(v.Replicas))
@@ -363,4 +366,11 @@ func FullProtection(status *api.Status, cells, volumes int) error {
 	}
 
 	return nil
+}
+
+// Booted notes that the only host has just come up. Its status cannot have shown the downtime before that.
+func (j *Judge) Booted(now time.Time) {
+	j.mutex.Lock()
+	defer j.mutex.Unlock()
+	j.booted = now
 }
