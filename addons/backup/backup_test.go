@@ -262,3 +262,20 @@ func TestMeshdCannotExpireAnotherClustersBackups(t *testing.T) {
 		t.Errorf("expired %v", expired)
 	}
 }
+
+func TestAShorterIntervalMakesABackupDueButNotOverdue(t *testing.T) {
+	daily := defaultPolicy
+	daily.Every = archiveInterval
+	for age, wasOverdue := range map[time.Duration]bool{3 * time.Hour: false, 3 * archiveInterval: true} {
+		s := &schedule{cluster: "c", busySince: epoch, catalog: catalogOf(chainOf(epoch)...)}
+		s.setPolicy(daily, epoch)
+		s.saved(s.last(epoch), nil, epoch)
+
+		now := epoch.Add(age)
+		s.setPolicy(defaultPolicy, now)
+		report := s.report(api.BackupIdle, now)
+		if !s.isBackupDue(now) || report.Overdue.Before(now) != wasOverdue || report.Overdue.After(now.Add(2*time.Hour)) {
+			t.Errorf("after %v, a backup is due: %t; the report is %+v", age, s.isBackupDue(now), report)
+		}
+	}
+}

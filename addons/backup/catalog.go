@@ -36,7 +36,7 @@ const (
 	tagRequested   = "requested"
 	tagSuperseded  = "superseded" // see entry.isSuperseded
 	tagProject     = "project="
-	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM:DISK_SIZE:SEGMENT_BYTES:VOLUME_ID:PROMOTIONS
+	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM:DISK_SIZE:SEGMENT_BYTES:VOLUME_ID:PROMOTIONS:SERIAL:LONE:NEWER:LOSS
 	tagMissing     = "missing="
 	tagNeeds       = "needs="       // PROJECT:NAME, where NAME is one of its volumes or missing workloads
 	tagRestored    = "restored="    // see api.Backup.Restored
@@ -124,20 +124,32 @@ func (s snapshot) timeOf(prefix string) time.Time {
 }
 
 func volumeTag(v api.BackupVolume, l link) string {
-	return fmt.Sprintf("%s%s:%d:%s:%d:%d:%s:%s:%d:%d:%s:%d", tagVolume, v.Name, v.Bytes, v.Content, v.Time.UnixNano(), v.Added,
-		l.piece, l.from, v.DiskSize, l.segmentBytes, v.Generation.Volume, v.Generation.Promotions)
+	return fmt.Sprintf("%s%s:%d:%s:%d:%d:%s:%s:%d:%d:%s:%d:%d:%t:%s:%s", tagVolume, v.Name, v.Bytes, v.Content, v.Time.UnixNano(), v.Added,
+		l.piece, l.from, v.DiskSize, l.segmentBytes, v.Generation.Volume, v.Generation.Promotions,
+		v.Serial, v.Lone, strings.Join(v.Newer, "+"), formatLoss(v.Loss))
 }
 
 // parseVolumeTag reverses volumeTag. A volume with a malformed tag has no piece, and so counts as lost.
 func parseVolumeTag(text string) (api.BackupVolume, link) {
-	fields := append(strings.Split(text, ":"), make([]string, 10)...)
+	fields := append(strings.Split(text, ":"), make([]string, 14)...)
 	number := func(field int) int64 {
 		n, _ := strconv.ParseInt(fields[field], 10, 64)
 		return n
 	}
 
 	v := api.BackupVolume{Name: fields[0], Bytes: uint64(number(1)), Content: fields[2], Time: time.Unix(0, number(3)).UTC(),
-		Added: uint64(number(4)), DiskSize: number(7), Generation: api.Generation{Volume: fields[9], Promotions: uint64(number(10))}}
+		Added: uint64(number(4)), DiskSize: number(7), Generation: api.Generation{Volume: fields[9], Promotions: uint64(number(10))},
+		Serial: uint64(number(11)), Lone: fields[12] == "true"}
+	if fields[13] != "" {
+		v.Newer = strings.Split(fields[13], "+")
+	}
+
+	loss, isValid := parseLoss(fields[14])
+	if !isValid {
+		return v, link{}
+	}
+
+	v.Loss = loss
 	return v, link{piece: piece(fields[5]), from: fields[6], segmentBytes: min(uint64(number(8)), v.Added)}
 }
 

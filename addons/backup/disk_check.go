@@ -91,8 +91,9 @@ func compareSample(ctx context.Context, from storage, known catalog, s state, d 
 		return err
 	}
 
+	lost := addLoss(d.lost(), s.Loss)
 	for i, offset := range offsets {
-		if sha256.Sum256(rebuilt[offset]) != sums[i] {
+		if sha256.Sum256(rebuilt[offset]) != sums[i] && !lost.Touches(offset) {
 			return fmt.Errorf("%w in the segment at byte %d", errMismatch, offset)
 		}
 	}
@@ -121,7 +122,7 @@ func chooseSample(stored manifest, changed, used blocks.Set) (sample []int64) {
 // watchFileSystems checks the synchronous volumes whenever that is due, until ctx is cancelled. It does not use the repository, so a
 // slow e2fsck delays no backup.
 func (u *unit) watchFileSystems(ctx context.Context) {
-	for ; ctx.Err() == nil; sleep(ctx, min(u.repository.policy.CheckEvery, time.Minute)) {
+	for ; ctx.Err() == nil; sleep(ctx, min(u.policy().CheckEvery, time.Minute)) {
 		if !u.holds((*schedule).isFsckDue) {
 			continue
 		}

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 )
 
@@ -154,10 +155,10 @@ func parseManifest(text io.Reader) (manifest, error) {
 	return m, nil
 }
 
-// writeDifference adds the blocks that have changed since an earlier snapshot to differencesFile, and returns their bytes. A
+// writeDifference adds the blocks that have changed since a saved state to differencesFile, and returns their bytes. A
 // failure to read them is a sourceError, and leaves the archive valid for the other volumes.
-func writeDifference(archive *tar.Writer, volume string, d disk, base string) (written uint64, err error) {
-	changed, err := d.changes(base)
+func writeDifference(archive *tar.Writer, volume string, d disk, base api.BackupVolume) (written uint64, err error) {
+	changed, err := changesSince(d, base)
 	if err == nil && changed == nil {
 		err = errors.New("the snapshot of its last backup has just been deleted")
 	}

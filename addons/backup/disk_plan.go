@@ -294,18 +294,22 @@ func (j *job) linkDisk(c *capture) error {
 		if from.in == nil {
 			return errUploading
 		}
+
+		from.Newer = c.Newer
 		c.BackupVolume = from.BackupVolume
 	}
 
 	c.link = link{piece: pieceDifference, from: from.holder()}
-	if from.Content == c.Content {
+	isNews := j.isNews(c, from)
+	if from.Content == c.Content && (from.Loss == nil || isNews) { // otherwise the lost blocks get another try
 		c.piece = pieceNone
+		c.Loss = from.Loss
 	}
-	if j.isNews(c, from) {
+	if isNews {
 		c.segmentBytes = from.Added
 	}
 
-	c.base = from.Content
+	c.base = from.BackupVolume
 	c.DiskSize = from.DiskSize
 	c.Added = c.segmentBytes
 	return nil

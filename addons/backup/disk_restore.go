@@ -50,6 +50,12 @@ func dumpDisk(ctx context.Context, from storage, known catalog, t api.Transfer, 
 		a.lose = stream.Lose
 	}
 
+	for _, r := range lostRanges(state.Loss) {
+		if err := stream.Lose(r); err != nil {
+			return err
+		}
+	}
+
 	segments, err := loadManifest(ctx, from, pieces[0])
 	if err == nil {
 		err = a.run(ctx, from, known, pieces[1:], segments)

@@ -67,3 +67,29 @@ func TestATransferMustMatchTheNameOfItsStream(t *testing.T) {
 		t.Error("the unit has served another volume than the signed one")
 	}
 }
+
+func TestARestoreOfSeveralVolumesDownloadsEachArchiveOnce(t *testing.T) {
+	const differences = 12
+	f := newDiskFixture(t)
+	if cacheRoom(f.directory) < 1<<20 {
+		t.Skip("the disk is too full for a cache")
+	}
+
+	f.addVolume(1)
+	f.addVolume(1)
+	j := f.backUp(0)
+	for i := range differences {
+		for _, v := range f.volumes {
+			v.write(0, int64(i), 2)
+		}
+		j = f.backUp(time.Minute)
+	}
+
+	for _, f.testVolume = range f.volumes {
+		f.saved[j.ID] = f.present
+		f.expectRestorable(j.ID)
+	}
+	if got := f.storage.differencesRead; got != differences {
+		t.Errorf("%d archives took %d downloads", differences, got)
+	}
+}

@@ -52,7 +52,7 @@ type checkpointer struct {
 
 func (c *checkpointer) save(ctx context.Context) (err error) {
 	if c.from.in != nil {
-		changed, err := c.disk.changes(c.from.Content)
+		changed, err := changesSince(c.disk, c.from.BackupVolume)
 		if err != nil {
 			return fmt.Errorf("list the changed blocks: %w", err)
 		}
@@ -64,7 +64,7 @@ func (c *checkpointer) save(ctx context.Context) (err error) {
 	c.rest = c.pace.begin(ctx)
 	c.previous, c.known = c.load(ctx, pieceCheckpoint)
 	if c.previous != nil {
-		c.changed, err = c.disk.changes(c.previous.checkpoint.Content)
+		c.changed, err = changesSince(c.disk, c.previous.checkpoint.BackupVolume)
 		if err != nil {
 			return fmt.Errorf("list the blocks changed since the last full backup: %w", err)
 		}
@@ -234,11 +234,13 @@ func (c *checkpointer) countUnlisted() int {
 	both := maps.Clone(c.known)
 	maps.Copy(both, c.saved)
 	return len(both.where(func(offset int64, _ segment) bool {
-		return !c.changed.Touches(offset) && c.known[offset].sum != c.saved[offset].sum
+		isExplained := c.changed.Touches(offset) || c.disk.lost().Touches(offset)
+		return !isExplained && c.known[offset].sum != c.saved[offset].sum
 	}))
 }
 
 func (c *checkpointer) saveManifest(ctx context.Context, kind piece) error {
+	c.volume.Loss = lossOf(c.disk.lost())
 	record := checkpoint{BackupVolume: c.volume, parts: c.saved.parts(), based: c.began}
 	record.baseParts = record.parts
 	if !c.isBase {

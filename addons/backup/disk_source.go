@@ -24,6 +24,10 @@ type disk interface {
 	read(ranges []blocks.Range) ([]byte, error)
 	// hash returns the hashes of the segments at some offsets, without transferring their data.
 	hash(offsets []int64) ([]checksum, error)
+	// lost returns the blocks for which read and hash have taken zeros, because no replica could supply them.
+	lost() blocks.Set
+	// filesIn returns the first few of the files that use some ranges, and the number of all. It must be the last call.
+	filesIn(ranges []blocks.Range) (paths []string, count int, err error)
 }
 
 // hashBatch is how many segments one request hashes.
@@ -50,12 +54,13 @@ type remoteDisk struct {
 
 	size    int64
 	usedSet blocks.Set
+	lostSet blocks.Set
 	buffer  []byte
 }
 
 // openDisk opens a snapshot of a synchronous volume, or its present data. The caller must close the result.
 func (s source) openDisk(ctx context.Context, name string, snapshot []byte) (*remoteDisk, error) {
-	d := &remoteDisk{ctx: ctx, source: s, name: name, snapshot: snapshot}
+	d := &remoteDisk{ctx: ctx, source: s, name: name, snapshot: snapshot, lostSet: blocks.Set{}}
 	return d, d.persist(func() error { return nil })
 }
 
@@ -172,6 +177,13 @@ func (d *remoteDisk) fetch(operation volumepb.Operation, ranges []blocks.Range, 
 			return errInvalidReply
 		}
 		d.buffer = append(d.buffer, reply.Data...)
+
+		for _, r := range blocks.Pairs(reply.Ranges) {
+			if !r.Fits(d.size) || r.Length > blocks.SegmentSize {
+				return errInvalidReply
+			}
+			d.lostSet.Add(r)
+		}
 		return nil
 	}
 
@@ -187,6 +199,19 @@ func (d *remoteDisk) fetch(operation volumepb.Operation, ranges []blocks.Range, 
 }
 
 func (d *remoteDisk) used() blocks.Set { return d.usedSet }
+func (d *remoteDisk) lost() blocks.Set { return d.lostSet }
+
+func (d *remoteDisk) filesIn(ranges []blocks.Range) (paths []string, count int, err error) {
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DISK_FILES, Ranges: blocks.Flatten(ranges)}
+	_, err = d.call(request, func(reply *volumepb.Reply) error {
+		count = int(reply.Total)
+		for _, file := range reply.Files[:min(len(reply.Files), lostFilesMax-len(paths))] {
+			paths = append(paths, string(file.Path[:min(len(file.Path), lostPathMax)]))
+		}
+		return nil
+	})
+	return paths, count, err
+}
 
 func (d *remoteDisk) changes(content string) (changed blocks.Set, err error) {
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DISK_CHANGES}

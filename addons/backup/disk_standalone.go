@@ -3,6 +3,7 @@ package backup
 import (
 	"archive/tar"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -126,8 +127,26 @@ func (j *job) mayExtendDays(from state) bool {
 	return !isWeekOver && !from.origin.checkpoint.isBaseDue(j.Time)
 }
 
+// errNewLoss ends an upload whose tags lack some lost blocks. restic takes the tags before the data.
+var errNewLoss = errors.New("the volume keeps losing sectors")
+
 // saveStandalone saves the difference from c.from, which has the given blocks.
 func (c *checkpointer) saveStandalone(ctx context.Context, changed blocks.Set) error {
+	for run := range addLoss(blocks.Set{}, c.from.Loss).Runs() {
+		if _, err := c.disk.read([]blocks.Range{run}); err != nil {
+			return fmt.Errorf("read the blocks that were lost: %w", err)
+		}
+	}
+
+	err := c.uploadStandalone(ctx, changed)
+	if errors.Is(err, errNewLoss) {
+		return c.uploadStandalone(ctx, changed)
+	}
+	return err
+}
+
+func (c *checkpointer) uploadStandalone(ctx context.Context, changed blocks.Set) error {
+	c.volume.Loss = lossOf(c.disk.lost())
 	c.volume.Added = bytesOfDifference(changed, c.disk.used())
 	tags := []string{
 		tagBackup + newID(), timeTag(tagStarted, c.began), tagOutdated + strconv.FormatUint(c.estimate.outdated, 10),
@@ -138,6 +157,9 @@ func (c *checkpointer) saveStandalone(ctx context.Context, changed blocks.Set) e
 		archive := tar.NewWriter(to)
 		if _, err := writeChanges(archive, c.volume.Name, c.disk, changed); err != nil {
 			return err
+		}
+		if !hasSameBlocks(c.volume.Loss, lossOf(c.disk.lost())) {
+			return errNewLoss
 		}
 		if err := archive.Close(); err != nil {
 			return fmt.Errorf("finish the archive of changes: %w", err)

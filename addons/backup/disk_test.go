@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -19,15 +20,17 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
+	"colloid.net/ipc/volumepb"
 )
 
 // memoryStorage is a repository without restic.
 type memoryStorage struct {
-	mutex     sync.Mutex
-	now       time.Time
-	snapshots []snapshot
-	files     map[string][]byte // by the ID of the snapshot
-	partsRead int
+	mutex           sync.Mutex
+	now             time.Time
+	snapshots       []snapshot
+	files           map[string][]byte // by the ID of the snapshot
+	partsRead       int
+	differencesRead int
 }
 
 func (m *memoryStorage) list(context.Context) (catalog, error) {
@@ -57,6 +60,9 @@ func (m *memoryStorage) dump(_ context.Context, id, file string, to io.Writer) e
 	if file == segmentsFile {
 		m.partsRead++
 	}
+	if file == differencesFile {
+		m.differencesRead++
+	}
 	content := m.files[id]
 	m.mutex.Unlock()
 
@@ -82,6 +88,8 @@ type testVolume struct {
 	newest     string
 	generation api.Generation
 
+	bad          map[int64]bool // the blocks that no replica has
+	lineage      volumepb.Lineage
 	unlisted     map[int64]bool // the blocks that its lists of changes leave out
 	beforeRead   func() error   // may be nil
 	read, hashed int            // requests and segments
@@ -95,10 +103,26 @@ type testDisk struct {
 	volume *testVolume
 	image  testImage
 	others map[string]testImage
+	missed blocks.Set
 }
 
 func (v *testVolume) open(content string) testDisk {
-	return testDisk{v, v.snapshots[content], maps.Clone(v.snapshots)}
+	return testDisk{v, v.snapshots[content], maps.Clone(v.snapshots), blocks.Set{}}
+}
+
+func (d testDisk) lost() blocks.Set { return d.missed }
+
+func (d testDisk) filesIn([]blocks.Range) ([]string, int, error) {
+	return []string{"data/a,b: c.jpg"}, 1, nil
+}
+
+func (d testDisk) bytes(r blocks.Range) []byte {
+	data := d.image.bytes(r)
+	for _, run := range r.Where(func(block blocks.Range) bool { return d.volume.bad[block.Offset] }) {
+		clear(run.In(data, r.Offset))
+		d.missed.Add(run)
+	}
+	return data
 }
 
 func (d testDisk) used() blocks.Set {
@@ -143,7 +167,7 @@ func (d testDisk) read(ranges []blocks.Range) (data []byte, err error) {
 
 	d.volume.read++
 	for _, r := range ranges {
-		data = append(data, d.image.bytes(r)...)
+		data = append(data, d.bytes(r)...)
 	}
 	return data, err
 }
@@ -151,7 +175,7 @@ func (d testDisk) read(ranges []blocks.Range) (data []byte, err error) {
 func (d testDisk) hash(offsets []int64) (sums []checksum, _ error) {
 	for _, offset := range offsets {
 		d.volume.hashed++
-		sums = append(sums, sha256.Sum256(d.image.bytes(blocks.Segment(offset))))
+		sums = append(sums, sha256.Sum256(d.bytes(blocks.Segment(offset))))
 	}
 	return sums, nil
 }
@@ -164,6 +188,7 @@ type diskFixture struct {
 	volumes   []*testVolume
 	storage   *memoryStorage
 	uploader  uploader
+	shared    sharedFiles
 	schedule  schedule
 	now       time.Time
 	large     uint64               // replaces largeDifference, unless it is 0
@@ -211,7 +236,10 @@ func (f *diskFixture) backUp(after time.Duration) *job {
 	disks := map[string]testDisk{}
 	for _, v := range f.volumes {
 		if !maps.Equal(v.snapshots[v.newest], v.present) {
-			v.newest = newID()
+			id := rand.Uint64() | 1
+			v.newest = hex.EncodeToString(volumepb.SnapshotID(id))
+			v.lineage.Last++
+			v.lineage.Marks = append(v.lineage.Marks, uint32(uint16(id)))
 			v.snapshots[v.newest] = maps.Clone(v.present)
 		}
 
@@ -219,6 +247,8 @@ func (f *diskFixture) backUp(after time.Duration) *job {
 		c.BackupVolume = api.BackupVolume{Name: v.name, Content: v.newest, Time: f.now, DiskSize: testSegments * blocks.SegmentSize}
 		c.Bytes = v.bytes
 		c.Generation = v.generation
+		c.Serial = v.lineage.Last
+		c.Newer = j.catalog.states()[v.name].newerThan(v.generation, &v.lineage)
 		for content := range v.snapshots {
 			c.trusted[content] = true
 		}
@@ -251,7 +281,9 @@ func (f *diskFixture) backUp(after time.Duration) *job {
 		for _, c := range captures {
 			if c.hasPiece() {
 				c.Added, c.err = writeDifference(archive, c.Name, disks[c.Name], c.base)
+				c.Loss = lossOf(disks[c.Name].lost())
 			}
+			j.nameLostFiles(f.t.Context(), c)
 		}
 		return archive.Close()
 	})
@@ -310,7 +342,11 @@ func (f *diskFixture) transfer(t api.Transfer, image testImage, to blocks.Receiv
 
 	dumped := make(chan error)
 	go func() {
-		err := dumpDisk(f.t.Context(), f.storage, f.catalog(), t, sums, duplex{answers, output})
+		pieces, _ := f.catalog().findChain(t.Backup, t.Source)
+		from, release := f.shared.open(f.storage, f.directory, pieces, t.Source)
+		defer release()
+
+		err := dumpDisk(f.t.Context(), from, f.catalog(), t, sums, duplex{answers, output})
 		output.Close()
 		dumped <- err
 	}()

@@ -212,6 +212,9 @@ func (s source) openAnyDisk(ctx context.Context, state *api.BackupVolume) (*remo
 	// No snapshot has this content, so no difference will build on it.
 	var content checksum
 	rand.Read(content[:])
-	*state = api.BackupVolume{Name: state.Name, Bytes: v.Bytes, Time: time.Now().UTC(), Content: hex.EncodeToString(content[:])}
+	state.Bytes = v.Bytes
+	state.Time = time.Now().UTC()
+	state.Content = hex.EncodeToString(content[:])
+	state.Serial = reply.GetLineage().GetLast()
 	return s.openDisk(ctx, state.Name, nil)
 }

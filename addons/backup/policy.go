@@ -29,6 +29,12 @@ type Policy struct {
 	Keep        Retention
 }
 
+// hasSameRepository reports whether two policies differ at most in their intervals and their retention.
+func (p Policy) hasSameRepository(other Policy) bool {
+	p.Every, p.CheckEvery, p.VerifyEvery, p.Keep = other.Every, other.CheckEvery, other.VerifyEvery, other.Keep
+	return p == other
+}
+
 var defaultPolicy = Policy{
 	Every: 5 * time.Minute, CheckEvery: 7 * 24 * time.Hour, VerifyEvery: 30 * 24 * time.Hour,
 	Keep: Retention{All: 48 * time.Hour, Daily: 7, Weekly: 4, Monthly: 6},

@@ -53,7 +53,7 @@ type storage interface {
 
 // repository runs restic, version 0.11 or later, on the destination of a policy.
 type repository struct {
-	policy    Policy
+	policy    Policy      // only its destination and its credentials are current
 	directory string      // the unit's state directory
 	saved     byteCounter // bytes passed to restic by all backups
 }
@@ -111,6 +111,10 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 	program, err := findProgram("restic", "restic")
 	if err != nil {
 		return err
+	}
+
+	if err := os.MkdirAll(r.temporaryDirectory(), 0o700); err != nil { // reading a backup needs none
+		ratelog.Warn("cannot create the temporary directory yet", "error", err)
 	}
 
 	// restic relays the messages of ssh, but may exit before it has done so. A file keeps them.

@@ -68,7 +68,7 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 		kept = append(kept, r.representatives(intact)...)
 	}
 
-	kept = append(kept, c.lastUndamaged()...)
+	kept = slices.Concat(kept, c.lastUndamaged(), c.undecided())
 	needed := c.neededBy(kept)
 	for _, e := range c {
 		if !needed[e] {
@@ -79,14 +79,15 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 	return ids
 }
 
-// lastUndamaged returns, for each volume that is damaged in the newest backup, the newest backup in which it is not.
+// lastUndamaged returns, for each volume of the newest backup, the newest backup that has all its data.
 func (c catalog) lastUndamaged() (found catalog) {
-	for _, name := range c.last().Damaged {
-		e := c.newest(func(e *entry) bool {
-			_, exists := e.Volume(name)
-			return exists && !slices.Contains(e.Damaged, name)
-		})
-		if e != nil {
+	names := slices.Clone(c.last().Missing)
+	for _, v := range c.last().Volumes {
+		names = append(names, v.Name)
+	}
+
+	for _, name := range names {
+		if e := c.newest(func(e *entry) bool { return e.HasIntactVolume(name) }); e != nil {
 			found = append(found, e)
 		}
 	}

@@ -45,10 +45,12 @@ type job struct {
 	distrusted map[string]bool // see schedule
 	failures   []error         // one for each element of Missing
 
-	requestedAt   time.Time // zero for a scheduled backup
-	isRepeated    bool      // the request has been deferred before
-	mustBeFull    bool      // the request asks for that
-	isFullOverdue bool      // a full backup must not wait any longer for a checkpoint
+	every         time.Duration // see Policy
+	requestedAt   time.Time     // zero for a scheduled backup
+	isRepeated    bool          // the request has been deferred before
+	mustBeFull    bool          // the request asks for that
+	acceptsOlder  bool          // see api.BackupAcceptOlder
+	isFullOverdue bool          // a full backup must not wait any longer for a checkpoint
 
 	isUploadElsewhere bool // see schedule
 
@@ -70,8 +72,8 @@ type capture struct {
 	api.BackupVolume
 	link
 	volume   *volume
-	snapshot []byte // nil if a synchronous volume has no space for one
-	base     string // the content from which a difference leads
+	snapshot []byte           // nil if a synchronous volume has no space for one
+	base     api.BackupVolume // the state from which a difference leads
 	err      error
 
 	last      state           // the volume's newest in the catalog, or zero
@@ -271,7 +273,7 @@ func (j *job) plan(ctx context.Context, captures []*capture, destination uint64)
 		case mayBuild && c.Content == c.last.Content:
 			c.link = link{piece: pieceNone, from: c.last.holder()}
 		case mayBuild && c.trusted[c.last.Content] && !c.last.isChainLong():
-			c.link, c.base = link{piece: pieceDifference, from: c.last.holder()}, c.last.Content
+			c.link, c.base = link{piece: pieceDifference, from: c.last.holder()}, c.last.BackupVolume
 		default:
 			c.link = link{piece: pieceArchive}
 		}
@@ -304,17 +306,21 @@ func (j *job) capture(ctx context.Context, c *capture, last state, destination u
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Destination: destination}
 	request.Base, _ = hex.DecodeString(last.Content) // volumed does not find an invalid one
 	if !j.Requested {
-		request.Since = j.Time.Truncate(min(j.repository.policy.Every, defaultPolicy.Every)).UnixNano()
+		request.Since = j.Time.Truncate(min(j.every, defaultPolicy.Every)).UnixNano()
 	}
 
 	c.volume, c.last = v, last
 	c.Generation = v.Generation
+	c.Lone = c.isDisk() && v.Factor == 1
 	if c.isDisk() { // its snapshot reads no data, so a volume that takes longer is stuck, and must not hold up the others
 		ctx, cancel = context.WithTimeout(ctx, diskTimeout)
 		defer cancel()
 	}
 
 	reply, err := v.call(ctx, request, nil)
+	if !j.acceptsOlder {
+		c.Newer = last.newerThan(c.Generation, reply.GetLineage())
+	}
 	if reply.GetNoSpace() && c.isDisk() {
 		c.Bytes = v.Bytes
 		return v.checkFilled(ctx, nil, awaited)
@@ -324,6 +330,10 @@ func (j *job) capture(ctx context.Context, c *capture, last state, destination u
 	}
 	if err := describeSnapshot(&c.BackupVolume, reply); err != nil {
 		return err
+	}
+
+	if c.isDisk() && reply.Lineage == nil { // its state could hide that it has gone back in time
+		return errors.New("its owner cannot list its snapshots")
 	}
 
 	c.snapshot = reply.Result.Id
@@ -347,6 +357,7 @@ func describeSnapshot(v *api.BackupVolume, reply *volumepb.Reply) error {
 	}
 
 	v.Bytes = reply.Result.Bytes
+	v.Serial = max(reply.Result.Serial, reply.Lineage.GetStart())
 	v.Content = hex.EncodeToString(reply.Result.Content)
 	v.Time = time.Unix(0, min(reply.Captured, time.Now().UnixNano())).UTC() // the owner's clock may be ahead
 	return nil
@@ -377,6 +388,10 @@ func (j *job) saveVolumes(ctx context.Context, captures []*capture) error {
 		if _, err := j.paced().save(ctx, j.Cluster, differencesFile, []string{tagBackup + j.ID}, write); err != nil {
 			return fmt.Errorf("save the incremental backup: %w", err)
 		}
+	}
+
+	for _, c := range captures {
+		j.nameLostFiles(ctx, c)
 	}
 
 	j.noteVolumes(captures)
@@ -436,7 +451,7 @@ func (j *job) writeDifferences(ctx context.Context, w io.Writer, captures []*cap
 func (j *job) writeFileDifference(ctx context.Context, archive *tar.Writer, c *capture) error {
 	members := &memberWriter{archive: archive, volume: c.Name}
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DIFFERENCE, Snapshot: c.snapshot}
-	request.Base, _ = hex.DecodeString(c.base) // volumed has found it
+	request.Base, _ = hex.DecodeString(c.base.Content) // volumed has found it
 	c.err = c.volume.download(ctx, request, members)
 	if members.err != nil {
 		return members.err
@@ -465,6 +480,7 @@ func (j *job) writeDiskDifference(ctx context.Context, archive *tar.Writer, c *c
 
 	c.Added += written
 	c.DiskSize = d.size
+	c.Loss = lossOf(d.lost())
 	return err
 }
 
@@ -570,7 +586,9 @@ func (j *job) noteRestored(definitions []definition) {
 // repeats reports whether a scheduled backup would add nothing to the previous one.
 func (j *job) repeats(previous *entry) bool {
 	isSame := func(a, b api.BackupVolume) bool {
-		return a.Name == b.Name && a.Content == b.Content && a.Generation == b.Generation && a.Added == 0
+		hasSameHistory := a.Generation == b.Generation && slices.Equal(a.Newer, b.Newer)
+		hasSameData := a.Content == b.Content && a.Added == 0
+		return a.Name == b.Name && hasSameData && hasSameHistory
 	}
 	isRequired := j.Full || j.Requested
 	if isRequired || !j.isComplete() || !previous.isComplete() {

@@ -58,6 +58,8 @@ type schedule struct {
 	catalog   catalog
 	// current is the last backup that this host has found unnecessary, because it would have equalled the newest one.
 	current api.Backup
+	// outdated is the ID of a backup whose successor is due at once; see watchLineages.
+	outdated string
 	// distrusted has the volumes whose next backup must not build on their chains, because their last difference has failed.
 	distrusted map[string]bool
 	// suspects are the files that a restore or a check has cast doubt on, until watchFiles has read them.
@@ -94,6 +96,36 @@ type memory struct {
 	// not be able to have the earlier backups of another one expired.
 	Cluster string    `json:"cluster,omitempty"`
 	Joined  time.Time `json:"joined,omitzero"`
+	// Every is the policy's interval. If that has changed, EveryBefore is the previous one, and EveryChanged the time of the change.
+	Every        time.Duration `json:"every,omitempty"`
+	EveryBefore  time.Duration `json:"every_before,omitempty"`
+	EveryChanged time.Time     `json:"every_changed,omitzero"`
+}
+
+// setPolicy begins to follow a policy for the same destination.
+func (s *schedule) setPolicy(policy Policy, now time.Time) {
+	s.policy = policy
+	if s.memory.Every != 0 && s.memory.Every != policy.Every {
+		s.memory.EveryBefore = s.memory.Every
+		s.memory.EveryChanged = now
+		s.saving.notBefore = time.Time{}
+	}
+	s.memory.Every = policy.Every
+}
+
+// excusedUntil returns the time before which the next backup was not due under the previous interval, or zero.
+func (s *schedule) excusedUntil(now time.Time) time.Time {
+	before, last := s.memory.EveryBefore, s.last(now).Time
+	if before <= s.policy.Every || last.After(s.memory.EveryChanged) {
+		return time.Time{}
+	}
+	return slices.MinFunc([]time.Time{last.Truncate(before).Add(before), s.memory.EveryChanged}, time.Time.Compare)
+}
+
+// outdate makes the successor of a backup due.
+func (s *schedule) outdate(id string) {
+	s.outdated = id
+	s.saving.notBefore = time.Time{}
 }
 
 func (s *schedule) observe(turn api.BackupTurn, now time.Time) {
@@ -199,6 +231,10 @@ func (s *schedule) isBackupDue(now time.Time) bool {
 	due := s.due(now)
 	if due.IsZero() || now.Before(s.saving.notBefore) {
 		return false
+	}
+
+	if s.outdated != "" && s.outdated == s.last(now).ID {
+		return true
 	}
 	return s.saving.failure != nil || !now.Before(due) || s.isRetryDue(now)
 }
@@ -361,12 +397,21 @@ func (s *schedule) progress(own catalog) map[string]api.BackupProgress {
 		}
 
 		p.Last = p.Last.UTC().Truncate(time.Second)
+		if newest.Loss != nil {
+			p.Loss = newest.Loss.String()
+		}
+		for _, id := range slices.Backward(newest.Newer) {
+			if newer, err := own.get(id); err == nil {
+				p.Newer = id
+				p.NewerTime = newer.Time.UTC().Truncate(time.Second)
+			}
+		}
 		all[name] = p
 	}
 
 	for _, e := range own { // newest first
 		for _, v := range e.Volumes {
-			if p := all[v.Name]; !slices.Contains(e.Damaged, v.Name) {
+			if p := all[v.Name]; v.Loss == nil && !slices.Contains(e.Damaged, v.Name) {
 				p.First = v.Time.UTC()
 				all[v.Name] = p
 			}
@@ -403,6 +448,10 @@ func (s *schedule) report(state string, now time.Time) api.BackupHost {
 	}
 	if due := s.due(now); !due.IsZero() {
 		report.Overdue = due.Add(s.grace(own)).UTC()
+		if excused := s.excusedUntil(now); excused.After(due) {
+			report.Overdue = excused.Add(s.grace(own)).UTC()
+			report.Shortened = now.Before(report.Overdue)
+		}
 	}
 	if projects, since := s.overdueProjects(own, now); len(projects) > 0 && now.Before(report.Overdue) {
 		report.Overdue = since.UTC()

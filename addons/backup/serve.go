@@ -149,7 +149,7 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 		return json.NewEncoder(reply).Encode(c.backups())
 	case api.BackupNow:
 		reply.timer.Stop() // a backup takes as long as it makes progress
-		backup, err := u.request(ctx, argument == api.BackupFull, reply.to)
+		backup, err := u.request(ctx, strings.Fields(argument), reply.to)
 		if err == nil {
 			backup, err = u.readBack(ctx, backup)
 		}
@@ -187,7 +187,7 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 
 // request has the worker make a backup, which continues if ctx is cancelled. Each second in which that backup or the one
 // ahead of it advances, request writes a line with the bytes saved so far.
-func (u *unit) request(ctx context.Context, isFull bool, progress io.Writer) (api.Backup, error) {
+func (u *unit) request(ctx context.Context, options []string, progress io.Writer) (api.Backup, error) {
 	u.waiters.Add(1)
 	defer u.waiters.Add(-1)
 
@@ -198,7 +198,10 @@ func (u *unit) request(ctx context.Context, isFull bool, progress io.Writer) (ap
 	reported := before
 	requests := u.requests
 	done := make(chan result, 1)
-	o := order{requestedAt: time.Now(), isFull: isFull, done: done}
+	o := order{
+		requestedAt: time.Now(), done: done,
+		isFull: slices.Contains(options, api.BackupFull), acceptsOlder: slices.Contains(options, api.BackupAcceptOlder),
+	}
 	for {
 		select {
 		case requests <- o:
@@ -259,12 +262,15 @@ func (u *unit) transfer(ctx context.Context, t api.Transfer, receiver io.ReadWri
 		if err != nil {
 			return err
 		}
+
+		from, release := u.shared.open(u.repository, u.repository.directory, pieces, t.Source)
+		defer release()
 		if !pieces[0].isUploaded() {
-			return dumpChain(ctx, u.repository, pieces, t.Source, receiver)
+			return dumpChain(ctx, from, pieces, t.Source, receiver)
 		}
 
 		sums := openRemainders(u.repository.directory)
 		defer sums.close()
-		return dumpDisk(ctx, u.repository, known, t, sums, receiver)
+		return dumpDisk(ctx, from, known, t, sums, receiver)
 	})
 }

@@ -19,7 +19,7 @@ func TestRequestedBackupReportsItsBytes(t *testing.T) {
 		}()
 
 		var progress strings.Builder
-		if _, err := u.request(t.Context(), false, &progress); err != nil || progress.String() != "7\n" {
+		if _, err := u.request(t.Context(), nil, &progress); err != nil || progress.String() != "7\n" {
 			t.Errorf("got %q, %v", progress.String(), err)
 		}
 	})

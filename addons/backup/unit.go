@@ -74,13 +74,14 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// unit carries out one version of the policy.
+// unit makes the backups to one destination, with one set of credentials.
 type unit struct {
 	source        source
 	repository    *repository
 	requests      chan order   // for a backup now
 	deferred      atomic.Int32 // requests that wait for the uploader
 	uploader      uploader
+	shared        sharedFiles
 	isMaintaining atomic.Bool
 	acceptMutex   sync.Mutex // see awaitRequest
 	listMutex     sync.Mutex // allows one listing at a time
@@ -99,10 +100,11 @@ type unit struct {
 
 // order asks for a backup. The zero value is one by the schedule.
 type order struct {
-	requestedAt time.Time
-	isFull      bool
-	isRepeated  bool // after errDeferred
-	done        chan<- result
+	requestedAt  time.Time
+	isFull       bool
+	acceptsOlder bool
+	isRepeated   bool // after errDeferred
+	done         chan<- result
 }
 
 type result struct {
@@ -141,11 +143,17 @@ func (u *unit) update(f func(s *schedule, now time.Time)) {
 		return
 	}
 
-	u.remembered = u.schedule.memory
-	text, _ := json.Marshal(u.remembered) // these types always marshal
+	text, _ := json.Marshal(u.schedule.memory) // these types always marshal
 	if err := safepath.WriteFile(filepath.Join(u.repository.directory, memoryFile), text, 0o600); err != nil {
-		slog.Warn("cannot save the state of the repository", "error", err)
+		ratelog.Warn("cannot save the state of the repository yet", "error", err)
+		return
 	}
+	u.remembered = u.schedule.memory
+}
+
+func (u *unit) policy() (policy Policy) {
+	u.update(func(s *schedule, _ time.Time) { policy = s.policy })
+	return policy
 }
 
 // holds evaluates a condition of the schedule.
@@ -154,16 +162,14 @@ func (u *unit) holds(condition func(s *schedule, now time.Time) bool) (holds boo
 	return holds
 }
 
-// run returns when ctx is cancelled or the policy changes.
+// run returns when ctx is cancelled or the policy names another repository. Other changes interrupt nothing.
 func (u *unit) run(ctx context.Context, file *policyfile.File[Policy]) {
-	temporary := u.repository.temporaryDirectory()
-	if err := os.RemoveAll(temporary); err != nil {
+	if err := os.RemoveAll(u.repository.temporaryDirectory()); err != nil {
 		slog.Warn("cannot clear the temporary directory", "error", err)
-	} else if err := os.Mkdir(temporary, 0o700); err != nil {
-		slog.Warn("cannot create the temporary directory", "error", err)
 	}
 
 	defer u.uploader.stop()
+	defer u.shared.expire(0)
 
 	var group sync.WaitGroup
 	defer group.Wait()
@@ -175,7 +181,10 @@ func (u *unit) run(ctx context.Context, file *policyfile.File[Policy]) {
 	group.Go(func() { u.accept(ctx) })
 	group.Go(func() { u.watchFiles(ctx) })
 	group.Go(func() { u.watchFileSystems(ctx) })
-	for ctx.Err() == nil && file.Policy() == u.repository.policy {
+	group.Go(func() { u.watchLineages(ctx) })
+	for ctx.Err() == nil && file.Policy().hasSameRepository(u.repository.policy) {
+		u.update(func(s *schedule, now time.Time) { s.setPolicy(file.Policy(), now) })
+		u.shared.expire(sharedLifetime)
 		u.report(file.Err())
 		sleep(ctx, reportInterval)
 		file.Refresh()
@@ -329,7 +338,7 @@ func (u *unit) backUp(ctx context.Context, o order) (api.Backup, error) {
 	began := time.Now()
 	backup, err := u.save(ctx, isNew, hasTurn, o)
 	if ctx.Err() != nil {
-		return api.Backup{}, errors.New("the backup was interrupted, because the unit is stopping or its policy has changed")
+		return api.Backup{}, errors.New("the backup was interrupted, because the unit is stopping or its destination has changed")
 	}
 	if errors.Is(err, errUnchanged) {
 		u.update(func(s *schedule, _ time.Time) { s.unchanged(backup) })
@@ -360,12 +369,14 @@ func (u *unit) backUp(ctx context.Context, o order) (api.Backup, error) {
 func (u *unit) save(ctx context.Context, isNew, hasTurn bool, o order) (api.Backup, error) {
 	j := newJob(u.source, u.repository, !o.requestedAt.IsZero())
 	j.requestedAt, j.isRepeated, j.mustBeFull = o.requestedAt, o.isRepeated, o.isFull
+	j.acceptsOlder = o.acceptsOlder
+	j.every = u.policy().Every
 	j.uploader = &u.uploader
 	if !j.Requested {
 		j.backgroundPace = u.backgroundPace()
 	}
 	if !j.Requested && hasTurn { // otherwise it is late already
-		j.pace = &pace{ratio: 2, until: j.Time.Add(u.repository.policy.restWindow()), isAwaited: u.isAwaited}
+		j.pace = &pace{ratio: 2, until: j.Time.Add(u.policy().restWindow()), isAwaited: u.isAwaited}
 	}
 
 	var hasFailed bool

@@ -304,7 +304,7 @@ func (u *unit) suspect(err error) {
 // watchFiles reads the files that are due, until ctx is cancelled. It needs no turn and no lock, so it delays no backup.
 func (u *unit) watchFiles(ctx context.Context) {
 	const interval = 15 * time.Second
-	for ; ctx.Err() == nil; sleep(ctx, min(u.repository.policy.CheckEvery, interval)) {
+	for ; ctx.Err() == nil; sleep(ctx, min(u.policy().CheckEvery, interval)) {
 		if u.holds(func(s *schedule, now time.Time) bool {
 			return s.listing.failure != nil || now.Before(s.reading.notBefore)
 		}) {

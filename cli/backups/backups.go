@@ -18,6 +18,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 )
 
@@ -215,6 +216,15 @@ func printBackups(a *client.App, status *api.Status, backups []api.Backup) error
 			missing = append(missing, name+" (damaged)")
 		}
 
+		for _, v := range b.Volumes {
+			if v.Loss != nil {
+				missing = append(missing, fmt.Sprintf("%s (%v)", v.Name, v.Loss))
+			}
+			if len(v.Newer) > 0 {
+				missing = append(missing, fmt.Sprintf("%s (the newer data in %s)", v.Name, strings.Join(v.Newer, " and ")))
+			}
+		}
+
 		size, added := sizesOf(b)
 		t.Row(b.ID, b.Time.Local().Format(time.RFC3339), cluster, kindOf(b), strconv.Itoa(len(b.Volumes)), size, added,
 			output.OrDash(strings.Join(b.Projects, ", ")), output.OrDash(strings.Join(missing, ", ")))
@@ -241,23 +251,32 @@ func kindOf(b api.Backup) string {
 }
 
 func nowCommand(a *client.App) *cobra.Command {
-	var isFull bool
+	var isFull, acceptsOlder bool
 	command := onUnit(a, &cobra.Command{
 		Use:   "now",
 		Short: "Make a backup and wait for it",
 		Long: `Backs up all volumes and workloads. If a backup is already running, the new one starts after it. The backup contains
 all data that was saved with fsync before the command began.
 
-The backup is incremental, unless the daily full backup is due. It continues if you interrupt the command.`,
+The backup is incremental, unless the daily full backup is due. It continues if you interrupt the command.
+
+If a volume has lost sectors, the backup saves all other data. The command then names the affected files, and exits with
+status 1.
+
+If a volume has gone back in time, as when its host was restored from a disk image, Colloid keeps the last backup with the
+newer data, and raises an alarm. --accept-older ends that for all volumes. The kept backup then expires like any other.`,
 		Example: "  colloid backups now",
 		Args:    cobra.NoArgs,
 	}, func(u *Unit, _ []string) error {
-		var argument string
+		var options []string
 		if isFull {
-			argument = api.BackupFull
+			options = append(options, api.BackupFull)
+		}
+		if acceptsOlder {
+			options = append(options, api.BackupAcceptOlder)
 		}
 
-		reply, err := u.Open(api.BackupNow, argument)
+		reply, err := u.Open(api.BackupNow, strings.Join(options, " "))
 		if err != nil {
 			return u.Explain(err)
 		}
@@ -276,11 +295,28 @@ The backup is incremental, unless the daily full backup is due. It continues if 
 		size, added := sizesOf(b)
 		a.Data("%s saved to %s: %s, %s (%s: %s)", b.ID, u.Destination, output.Counted(len(b.Volumes), "volume"), size, kindOf(b), added)
 		a.Result.Add(client.KindBackup, b.ID, "created")
-		return nil
+		return reportGaps(a, b)
 	})
 
 	command.Flags().BoolVar(&isFull, "full", false, "make a full backup instead of an incremental one")
+	command.Flags().BoolVar(&acceptsOlder, "accept-older", false, "go on with volumes that have gone back in time, and give up their newer data")
 	return command
+}
+
+// reportGaps names the data that a new backup lacks, and returns an error if the volumes have lost any sectors.
+func reportGaps(a *client.App, b api.Backup) (err error) {
+	for _, v := range b.Volumes {
+		if len(v.Newer) > 0 {
+			a.Talk("warning: volume %s has gone back in time, and backup %s has newer data\n"+
+				"  Restore that backup, or repeat the command with --accept-older.", v.Name, v.Newer[0])
+		}
+		if v.Loss != nil {
+			a.Talk("colloid: backup %s has all data of volume %s except %v\n  Replace or delete those files. If no file is named, run `%s`.",
+				b.ID, v.Name, v.Loss, cmdline.Format("colloid volumes fsck %s --repair", v.Name))
+			err = exit.Silent(exit.Failed)
+		}
+	}
+	return err
 }
 
 // followBackup reads the reply to api.BackupNow, and shows its progress.

@@ -18,6 +18,7 @@ import (
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
@@ -210,8 +211,13 @@ func (a *App) noteID(target *Context, destination ssh.Destination, id string) er
 	case known == id || target.Name == "":
 		return nil
 	case known != "" && !target.Root.IsZero():
-		return errors.New("the host's identity has changed since this context was saved\n" +
-			"  If you have replaced the host, run `colloid context set` again.")
+		remedy := "If you have replaced the host, run `colloid context set` again."
+		if len(target.Cells) == 1 && target.File != "" {
+			remedy = "If the server was started from the host's disk image, run `" +
+				cmdline.Format("colloid cells replace %s", destination.String()) + "`.\n  " +
+				"If a colleague has replaced the host, run `colloid context set` again."
+		}
+		return errors.New("the host's identity has changed since this context was saved\n  " + remedy)
 	}
 
 	a.amend(target, func(c *Context) {

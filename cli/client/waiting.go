@@ -114,6 +114,11 @@ func (s *Session) catchUpOnce(awaitsSync bool) {
 	} else {
 		err = try()
 	}
+
+	refusal, isRefused := errors.AsType[*api.ReplyError](err)
+	if isRefused && awaitsSync && refusal.Errno == api.ErrorInvalid {
+		s.App.Talk("warning: %v", err)
+	}
 	if err != nil {
 		return // if it matters, the command's own requests fail in the same way
 	}

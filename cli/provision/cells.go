@@ -10,13 +10,14 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 const setupHelp = `The SSH user must be root, or able to use sudo without a password. The command checks each host and shows what it
@@ -329,6 +330,9 @@ func ReplaceCommand(a *client.App) *cobra.Command {
 would. Without NEW-HOST, the command expects the new machine at the old SSH address. It is safe to interrupt and to
 repeat.
 
+If the cluster has only one host, NEW-HOST can be a server that was started from a disk image of that host. The command
+then asks whether the original is off for good, and continues with the workloads and the data of the image.
+
 If the old machine or its disk may be in other hands, run "colloid cells revoke" first.`,
 		Example: "  colloid cells replace host2\n  colloid cells replace host2 root@host4",
 		Args:    cobra.RangeArgs(1, 2),
@@ -359,6 +363,10 @@ If the old machine or its disk may be in other hands, run "colloid cells revoke"
 }
 
 func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) error {
+	if h, original := c.findOriginal(ctx, next); original != "" {
+		return c.adoptCopy(ctx, h, original)
+	}
+
 	entry, successor := c.file.Host(old), c.file.Host(next)
 	switch {
 	case entry == nil && successor == nil:

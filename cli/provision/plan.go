@@ -88,6 +88,8 @@ func (c *change) whyOutOfReach(entry *clusterfile.Host) error {
 		return fmt.Errorf("%s has not been set up", h.destination)
 	case h.err != nil:
 		return h.err
+	case h.isCopy():
+		return errCopy(entry.Destination, entry.Destination)
 	case c.wasReinstalled(entry):
 		return fmt.Errorf("%s no longer has cell %s, so it was probably reinstalled\n"+
 			"  Set the host up again with `colloid cells replace`.\n"+
@@ -109,6 +111,9 @@ func (c *change) wasReinstalled(entry *clusterfile.Host) bool {
 func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 	if h.err != nil {
 		return h.err
+	}
+	if h.isCopy() {
+		return errCopy(c.file.Hosts[0].Destination, h.destination)
 	}
 	if err := c.checkSecrets(h); err != nil {
 		return err

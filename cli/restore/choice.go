@@ -26,6 +26,7 @@ type choice struct {
 	at         time.Time // zero for no limit
 
 	acceptsDamage bool // see volumes.Source
+	isRebuild     bool // from stands for the whole cluster, and may not be the operator's own choice
 }
 
 // Register implements volumes.Finder.
@@ -109,7 +110,8 @@ func continues(listed []api.Backup, name, cluster string) bool {
 // foundState is a state with the unit that reads its backup, if it is in one.
 type foundState struct {
 	State
-	unit *backups.Unit
+	unit   *backups.Unit
+	listed []api.Backup // by that unit
 }
 
 // FindState implements StateFinder.
@@ -174,7 +176,7 @@ func (c choice) findBackup(ctx context.Context, s *client.Session, status *api.S
 	if err == nil && slices.ContainsFunc(listed, isPassedOver) {
 		s.App.Talk("warning: skipping newer backups in which %s is incomplete", name)
 	}
-	return foundState{stateOf(b, u.Cell), u}, err
+	return foundState{stateOf(b, u.Cell), u, listed}, err
 }
 
 // stateOf returns all volumes of a backup, which the unit of a cell reads.

@@ -41,6 +41,7 @@ type restoreRun struct {
 	keepsExisting bool
 
 	unit        *backups.Unit
+	listed      []api.Backup
 	sources     sources
 	definitions map[string][]api.BackupDefinition // by the ID of their backup
 	isSigned    bool                              // the cluster requires signed changes
@@ -59,7 +60,8 @@ change, and asks for confirmation. PROJECT can also be a workload that belongs t
 volume, see "colloid volumes restore".
 
 By default, the command restores the project's newest intact backup. --from selects another backup. --at selects the
-newest state up to a time, from the snapshots on the hosts or from a backup.
+newest state up to a time, from the snapshots on the hosts or from a backup. If the newest backup lacks damaged sectors,
+or a volume had gone back in time before that backup, the command names the alternatives, and changes nothing.
 
 All services and jobs of the project stop until all data is in place. The current data is saved in snapshots first,
 so you can undo the restore. If the hosts lack the free space for that, --no-undo discards the current data.
@@ -128,7 +130,7 @@ again with --finish if it has ended early. If the host that reads the backup is 
 func Lost(ctx context.Context, s *client.Session, backup, cell string, yes bool) error {
 	r := &restoreRun{
 		batch: newBatch(ctx, s, Options{Wait: true, Timeout: 10 * time.Minute}), app: s.App,
-		choice: choice{from: backup, cell: cell}, yes: yes, keepsExisting: true,
+		choice: choice{from: backup, cell: cell, isRebuild: true}, yes: yes, keepsExisting: true,
 	}
 	if err := r.chooseBackups(); err != nil {
 		return err
@@ -301,7 +303,7 @@ func (r *restoreRun) planOne(w *work, now cluster) error {
 		return err
 	}
 	if found.Backup != nil {
-		r.unit, r.sources.newest = found.unit, *found.Backup
+		r.unit, r.listed, r.sources.newest = found.unit, found.listed, *found.Backup
 		r.app.Talk("found %s:", r.unit.Describe(*found.Backup))
 		return explainDamage(r.planFromBackup(w, r.project, now), r.project)
 	}
@@ -348,6 +350,11 @@ func (r *restoreRun) planFromBackup(w *work, project string, now cluster) error 
 	}
 	if r.keepsExisting {
 		maps.DeleteFunc(p.State.Volumes, func(name string, _ VolumeState) bool { return firstUser(now.workloads, name) != "" })
+	}
+
+	restoreFrom := func(id string) string { return cmdline.Format("colloid restore %s --from %s", project, id) }
+	if err := r.checkDoubts(r.listed, b, slices.Sorted(maps.Keys(p.State.Volumes)), restoreFrom); err != nil {
+		return err
 	}
 
 	if b.ID != r.sources.newest.ID {
@@ -416,6 +423,7 @@ func (r *restoreRun) chooseBackups() (err error) {
 		return err
 	}
 
+	r.listed = listed
 	r.sources, err = r.chooseSources(listed, r.project, r.unit.Status.Cell.Cluster)
 	if err != nil {
 		return r.unit.Explain(fmt.Errorf("%w\n  List the backups with `colloid backups ls`.", err))

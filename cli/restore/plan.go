@@ -402,9 +402,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		}
 		// Its present data could not be saved, so the restore would stop the project and then be stuck.
 		if !v.IsNew && plan.FindVolume(status, name).State == api.VolumeUnavailable {
-			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed\n"+
-				"  Bring the volume's hosts back. If they are lost, delete its workloads, run `%s`, and restore from a backup.", name,
-				cmdline.Format("colloid volumes rm %s", name))
+			return volumes.Unavailable(*plan.FindVolume(status, name))
 		}
 		r.plan.Volumes = append(r.plan.Volumes, v)
 	}

@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 )
 
@@ -63,6 +64,10 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 		return exit.WithLine(err, "  To bring back a volume together with its workloads, use `colloid restore PROJECT`.")
 	}
 
+	if v.State == api.VolumeUnavailable {
+		return volumes.Unavailable(v)
+	}
+
 	fate := "kept as a snapshot"
 	if noUndo {
 		if v.Replication != api.ReplicationSync {
@@ -71,7 +76,10 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 		fate = "discarded WITHOUT a snapshot"
 	}
 
-	state, err := c.findVolumeState(ctx, s, v.Name)
+	state, err := c.findVolumeState(ctx, s, v.Name, func(found foundState) error {
+		restoreFrom := func(id string) string { return cmdline.Format("colloid volumes restore %s --from %s", v.Name, id) }
+		return c.checkDoubts(found.listed, *found.Backup, []string{v.Name}, restoreFrom)
+	})
 	if err != nil {
 		return err
 	}
@@ -123,14 +131,20 @@ func (c *choice) Find(ctx context.Context, s *client.Session, volume string) (vo
 		return volumes.Source{}, err
 	}
 
-	state, err := c.findVolumeState(ctx, s, volume)
+	state, err := c.findVolumeState(ctx, s, volume, func(found foundState) error {
+		if saved, _ := found.Backup.Volume(volume); len(saved.Newer) > 0 {
+			s.App.Talk("warning: the volume had gone back in time before this backup, and backup %s has newer data", saved.Newer[0])
+		}
+		return nil
+	})
 	if err == nil {
 		s.App.Talk("found %v from %s", state.Source, backups.DescribeTime(state.Time))
 	}
 	return state.Source, err
 }
 
-func (c choice) findVolumeState(ctx context.Context, s *client.Session, name string) (VolumeState, error) {
+// findVolumeState returns the state that the flags select. If that is in a backup, it must pass checkBackup.
+func (c choice) findVolumeState(ctx context.Context, s *client.Session, name string, checkBackup func(foundState) error) (VolumeState, error) {
 	found, err := c.findVolume(ctx, s, name)
 	if err != nil {
 		return VolumeState{}, err
@@ -139,6 +153,9 @@ func (c choice) findVolumeState(ctx context.Context, s *client.Session, name str
 	state, exists := found.Volumes[name]
 	if !exists {
 		return state, exit.Errorf(exit.Failed, "backup %s has no volume %s\n  List the backups with `colloid backups ls`.", found.Backup.ID, name)
+	}
+	if found.Backup != nil {
+		return state, checkBackup(found)
 	}
 	return state, nil
 }
@@ -162,5 +179,5 @@ func (c choice) findVolume(ctx context.Context, s *client.Session, name string) 
 	if err != nil {
 		err = fmt.Errorf("%w\n  List the backups with `colloid backups ls`.", err)
 	}
-	return foundState{stateOf(b, u.Cell), u}, u.Explain(cmp.Or(err, u.CheckTrusted()))
+	return foundState{stateOf(b, u.Cell), u, listed}, u.Explain(cmp.Or(err, u.CheckTrusted()))
 }

@@ -24,8 +24,9 @@ no free space for a snapshot. With --path, the archive has only some of the file
 
 ` + finderHelp + `
 
-Device nodes and file capabilities are left out, because no volume can be restored with them. If there are any, the
-archive is still written, and the exit status is 1. Sockets are ignored, and holes in files are kept.`,
+Device nodes and file capabilities are left out, because no volume can be restored with them. So are files with damaged
+sectors. If there are any, the archive is still written, and the exit status is 1.
+Sockets are ignored, and holes in files are kept.`,
 		Example:     "  colloid volumes export db db.tar\n  colloid volumes export db - --at 7d --path data/app.conf | tar -x",
 		Args:        cobra.ExactArgs(2),
 		Annotations: client.Properties{Streams: true}.Annotations(),

@@ -57,7 +57,10 @@ status is 1 if the file system needs a repair.
 
 With --repair, the command stops the workload, takes a snapshot, lets e2fsck repair the volume, and starts the workload
 again. A repair can remove damaged files or move them to lost+found. To undo the repair, or to return to a time before
-the damage, use "colloid volumes restore".`,
+the damage, use "colloid volumes restore".
+
+The repair also recovers lost sectors of the file system's own structures. It names the files whose data has lost
+sectors, and then exits with status 1.`,
 		Example: "  colloid volumes fsck db\n  colloid volumes fsck db --repair",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumes.Client, _ []string) error {

@@ -3,10 +3,12 @@ package volumes
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 )
@@ -60,7 +62,7 @@ func (c *Client) describePairLoss(successor api.VolumeReplica) string {
 	}
 
 	if isStale(successor) {
-		return inStep + ", and the other host then went on alone, so those later writes are lost\n" + c.describeBackup()
+		return inStep + ", and the other host then went on alone, so those later writes are lost\n  " + c.describeBackup()
 	}
 	return inStep + ", and lacks writes only if the other host went on alone"
 }
@@ -69,14 +71,14 @@ func isStale(r api.VolumeReplica) bool { return r.Stale || r.Denial == api.Denia
 
 // describeBackup names the newest backup, and says how to return to it.
 func (c *Client) describeBackup() string {
-	backup := "no backup of the volume is known"
+	backup := "No backup of the volume is known"
 	if !c.LastBackup.IsZero() {
-		backup = "the newest backup has the data of " + c.LastBackup.UTC().Format(time.RFC3339)
+		backup = "The newest backup has the data of " + c.LastBackup.UTC().Format(time.RFC3339)
 	}
 
-	return backup + "; to go back to a backup after the promotion, choose it in `" +
+	return backup + ". To go back to a backup after the promotion, choose it in `" +
 		cmdline.Format("colloid backups ls %s", c.Name) + "`, and run `" +
-		cmdline.Format("colloid volumes restore %s --from BACKUP", c.Name) + "`"
+		cmdline.Format("colloid volumes restore %s --from BACKUP", c.Name) + "`."
 }
 
 // successor returns the reachable replica with the newest data. Of equal ones it prefers the owner, which also has
@@ -115,8 +117,8 @@ func (c *Client) describeLoss(successor api.VolumeReplica) string {
 	switch {
 	case successor.Damaged:
 		// Without its whole log, a replica cannot repair a torn image, or finish a restore that was under way.
-		return c.describeRescue("the result can mix old and new data, and any file may be damaged") +
-			"\nany writes that this replica lacks are lost: " + successor.Problem
+		return c.describeRescue("the result can mix old and new data, and any file may be damaged\n" +
+			"  Any writes that this replica lacks are lost: " + output.Printable(successor.Problem) + ".")
 	case successor.Mixed:
 		return c.describeRescue("its replica was catching up, so it mixes old and new data, and any file may be damaged")
 	case successor.Diverged:
@@ -143,9 +145,23 @@ func (c *Client) describeLoss(successor api.VolumeReplica) string {
 // describeRescue adds the way back to sound data to the risk of a replica that is damaged or was catching up. Its snapshots are
 // no such way, because they are in the same device.
 func (c *Client) describeRescue(risk string) string {
-	return risk + "\n" + c.describeBackup() + "\nto keep the rescued data instead, run `" +
-		cmdline.Format("colloid volumes fsck %s --repair", c.Name) + "` and check the application's data\n" +
-		"its snapshots may be damaged too, so they can only be exported"
+	return risk + "\n  Afterwards, run `" + cmdline.Format("colloid volumes fsck %s --repair", c.Name) +
+		"`, and check the application's data.\n  " + c.describeBackup() +
+		"\n  The volume's snapshots may be damaged too, so they can only be exported."
+}
+
+// Unavailable returns the error for a restore of a volume that has no working owner. The steps that lose least come first.
+func Unavailable(v api.VolumeStatus) error {
+	err := exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed", v.Name)
+	if slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return !r.Reachable || !r.Damaged }) {
+		err = exit.WithLine(err, "  Bring the volume's hosts and disks back if you can, which loses no data.")
+	}
+	if slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Reachable && r.HasData }) {
+		return exit.WithLine(err, "  To rescue the remaining data, run `"+cmdline.Format("colloid volumes promote %s", v.Name)+
+			"`. That data may be newer than any backup, and you can still restore afterwards.")
+	}
+	return exit.WithLine(err, "  If all replicas are lost, delete the volume's workloads, run `"+
+		cmdline.Format("colloid volumes rm %s", v.Name)+"`, and restore from a backup.")
 }
 
 // wayOut returns the advice for a volume that is unavailable.
@@ -194,7 +210,11 @@ func (c *Client) promote(empty, confirmed bool) error {
 }
 
 func (c *Client) announce(successor api.VolumeReplica) {
-	c.app.Talk("%s will own volume %s; %s", client.CellName(c.status, successor.Cell), c.Name, c.describeLoss(successor))
+	loss, advice, _ := strings.Cut(c.describeLoss(successor), output.Detail)
+	c.app.Talk("%s will own volume %s; %s", client.CellName(c.status, successor.Cell), c.Name, loss)
+	for line := range strings.Lines(advice) {
+		c.app.Talk("  %s", strings.TrimSpace(line))
+	}
 }
 
 func warnOfOldOwner(a *client.App, host string) {

@@ -8,12 +8,12 @@ import (
 	"colloid.net/ipc/api"
 )
 
-func TestARescueWarnsOfAMixtureAndNamesTheBackupFirst(t *testing.T) {
+func TestARescueWarnsOfAMixtureAndNamesTheRepairBeforeTheBackup(t *testing.T) {
 	c := &Client{VolumeStatus: api.VolumeStatus{Name: "db-0", LastBackup: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}}
 	for _, successor := range []api.VolumeReplica{{Damaged: true}, {Mixed: true}} {
 		text := c.describeLoss(successor)
-		first, _, _ := strings.Cut(text, "fsck")
-		if !strings.Contains(first, "old and new data") || !strings.Contains(first, "2026-01-02T03:04:05Z") {
+		first, rest, _ := strings.Cut(text, "fsck")
+		if !strings.Contains(first, "old and new data") || !strings.Contains(rest, "2026-01-02T03:04:05Z") {
 			t.Errorf("%+v: %s", successor, text)
 		}
 	}

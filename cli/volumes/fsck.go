@@ -55,6 +55,8 @@ func (c *Client) runCheck(label string, request *volumepb.Request) (*volumepb.Re
 func (c *Client) checkFileSystem() error {
 	reply, err := c.runCheck("checking", &volumepb.Request{Operation: volumepb.Operation_OPERATION_CHECK})
 	switch {
+	case reply.GetError() != "" && c.awaitLostSectors():
+		return exit.WithLine(err, "  The volume has lost sectors. Repair it with `"+cmdline.Format("colloid volumes fsck %s --repair", c.Name)+"`.")
 	case err != nil:
 		return err
 	case !reply.Clean:
@@ -86,9 +88,14 @@ func (c *Client) repairFileSystem(noUndo bool) error {
 	}
 
 	err = c.await("it to be mounted again", func() (bool, error) { return c.Serving && c.State != api.VolumeDamaged, nil })
-	if err == nil {
-		c.app.Data("%s repaired", c.Name)
-		c.app.Result.Add(client.KindVolume, c.Name, "repaired")
+	if err != nil {
+		return err
 	}
-	return err
+	if err := c.checkDropped(reply); err != nil {
+		return exit.WithLine(err, "  The file system is repaired. Replace or delete those files.")
+	}
+
+	c.app.Data("%s repaired", c.Name)
+	c.app.Result.Add(client.KindVolume, c.Name, "repaired")
+	return nil
 }

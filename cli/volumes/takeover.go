@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -47,6 +48,30 @@ func TakeOverHost(ctx context.Context, s *client.Session, name string, confirmed
 	problems = append(problems, promoteAll(sound)...)
 	if len(problems) > 0 {
 		return exit.Errorf(exit.NeedsOperator, "%s", strings.Join(problems, "\n"))
+	}
+	return nil
+}
+
+// TakeOverFromOriginal is like TakeOverHost for a host that was started from the dead one's disk image, and so has its replicas. The
+// operator has confirmed that the original is off. A volume that cannot be promoted is left to its alarm.
+func TakeOverFromOriginal(ctx context.Context, s *client.Session, original string) error {
+	var waiting []*Client
+	isUnsound := func(c *Client) bool { return c.whySkipped() != "" }
+	err := s.Await(ctx, client.Within(promoteTimeout, func() (_ bool, err error) {
+		waiting, err = volumesWaitingFor(ctx, s, original)
+		return !slices.ContainsFunc(waiting, isUnsound), err
+	}))
+	if err != nil && !errors.Is(err, client.ErrTimeout) {
+		return err
+	}
+
+	for _, c := range waiting {
+		if reason := c.whySkipped(); reason != "" {
+			s.App.Talk("warning: %s", reason)
+		}
+	}
+	if problems := promoteAll(slices.DeleteFunc(waiting, isUnsound)); len(problems) > 0 {
+		return exit.Errorf(exit.Failed, "%s", strings.Join(problems, "\n"))
 	}
 	return nil
 }
@@ -140,5 +165,5 @@ func (c *Client) whySkipped() string {
 	}
 
 	return skipped + "its remaining replica " + flaw + "\n  Bring the host back, or accept the loss with `" +
-		cmdline.Format("colloid volumes promote %s", c.Name) + "`.\n  Note that " + c.describeBackup() + "."
+		cmdline.Format("colloid volumes promote %s", c.Name) + "`.\n  " + c.describeBackup()
 }

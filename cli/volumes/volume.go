@@ -235,7 +235,7 @@ func (c *Client) Export(name string, past Finder, o ExportOptions) error {
 	file, err := os.CreateTemp(filepath.Dir(name), ".colloid-export-*")
 	if err == nil {
 		defer os.Remove(file.Name())
-		err = cmp.Or(c.export(from, o.Stop, o.Paths, file), file.Sync(), file.Close())
+		err = cmp.Or(c.export(from, o.Stop, o.Paths, draftFile{file}), file.Sync(), file.Close())
 		if err == nil {
 			err = os.Rename(file.Name(), name)
 		}
@@ -270,15 +270,16 @@ func (c *Client) writeArchive(id string, stop bool, paths []string, to io.Writer
 	if errors.As(err, new(refusedSnapshot)) && c.isSynchronous() {
 		c.app.Talk("warning: no snapshot could be stored, so the volume itself is read; restores wait meanwhile")
 		request.Stop = stop
-		return c.download(c.Owner, request, "exporting", c.Bytes, to)
+		return c.downloadIntact(c.Owner, request, "exporting", c.Bytes, to)
 	}
 	if err != nil {
 		return err
 	}
 
 	request.Snapshot = s.summary.Id
+	request.AcceptDamage = s.Damaged
 	owner := c.Owner
-	err = c.download(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
+	err = c.downloadIntact(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
 	if err != nil && c.hasLeft(owner) {
 		return exit.WithLine(err, fmt.Sprintf("The volume moved or lost its host during the export. To export the same data, "+
 			"repeat the command with --snapshot %s.", s.ID))
@@ -332,6 +333,14 @@ func (c *Client) download(cell string, request *volumepb.Request, label string, 
 			progress.Show(cmp.Or(written, piece.Progress), size)
 			return err
 		})
+
+		if err != nil && request.AcceptDamage && reply.GetDamaged() {
+			return fmt.Errorf("%w\n  The volume has lost sectors, which may belong to its directories. Run `%s`, and export it again.",
+				err, cmdline.Format("colloid volumes fsck %s --repair", c.Name))
+		}
+		if reply.GetError() != "" {
+			return failedExport{err}
+		}
 
 		c.warnIfUntrusted(reply)
 		for _, note := range reply.GetNotes() {

@@ -177,4 +177,7 @@ func NoteKeptVolumes(a *client.App, status *api.Status, deletedKeys []string) {
 	}
 }
 
-var backupAlarms = []api.AlarmCode{api.AlarmBackupDamaged, api.AlarmBackupFailing, api.AlarmBackupOverdue, api.AlarmBackupStale}
+var backupAlarms = []api.AlarmCode{
+	api.AlarmBackupDamaged, api.AlarmBackupFailing, api.AlarmBackupLacksSectors, api.AlarmBackupNewer, api.AlarmBackupOverdue,
+	api.AlarmBackupStale,
+}

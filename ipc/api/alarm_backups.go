@@ -10,6 +10,14 @@ var (
 		"A host's last backup has failed, or its backup service is not running.",
 		"Fix the cause that the alarm names. Then run `colloid backups now`.")
 
+	AlarmBackupLacksSectors = defineAlarm("backup-lacks-sectors",
+		"A volume's newest backup lacks the sectors that no replica could supply. All other data is saved.",
+		"Replace or delete the files that the alarm names. If it names none, run `colloid volumes fsck --repair`.")
+
+	AlarmBackupNewer = defineAlarm("backup-newer",
+		"A volume has gone back in time, usually because its host was restored from a disk image. A backup has newer data.",
+		"Restore the backup that the alarm names. To keep the older data instead, run `colloid backups now --accept-older`.")
+
 	AlarmBackupOverdue = defineAlarm("backup-overdue",
 		"A destination has no recent backup, or its recent backups lack a project.",
 		"Make a backup with `colloid backups now`.")

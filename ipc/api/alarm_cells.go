@@ -6,6 +6,10 @@ var (
 		"A host has lost the IP address at which the other hosts reach it.",
 		"Give the host that address again, or restart Colloid with the new address.")
 
+	AlarmCellCopied = defineAlarm("cell-copied",
+		"A server was started from a disk image of the cluster's only host. It runs nothing, because the original may still be running.",
+		"If the original is off for good, run `colloid cells replace OLD-HOST NEW-HOST`.")
+
 	AlarmCellDead = defineAlarm("cell-dead",
 		"A host has stopped answering. Its workloads have moved to other hosts where possible.",
 		"Start the host. If the host is lost for good, run `colloid cells replace` or `colloid cells forget`.")

@@ -64,7 +64,7 @@ var (
 
 	AlarmVolumeSectorsLost = defineAlarm("volume-sectors-lost",
 		"No replica has an intact copy of some sectors, so reading those sectors fails.",
-		"Replace the affected files, or restore a snapshot.")
+		"Run `colloid volumes fsck --repair`, which names the affected files. Then replace or delete those files.")
 
 	AlarmVolumeSickDisk = defineAlarm("volume-sick-disk",
 		"A replica's disk is very slow, or has recently had errors. If the owner's disk stays that way, the volume moves to another host.",

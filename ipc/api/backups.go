@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -22,7 +23,7 @@ const (
 	// BackupList needs read access. It returns the backups in the repository, newest first (JSON []Backup).
 	BackupList = "list"
 	// BackupNow needs write access. It makes a backup, and returns JSON numbers (the bytes saved so far) and then the Backup.
-	// The argument BackupFull asks for archives even if none are due. If the client disconnects, the backup continues.
+	// Its argument has any of BackupFull and BackupAcceptOlder, separated by spaces. If the client disconnects, the backup continues.
 	BackupNow = "now"
 	// BackupRead needs write access. Its argument is the ID of a backup, a slash, and BackupDefinitions or a
 	// BackupDefinition.Image. It returns the definitions (JSON []BackupDefinition) or that file.
@@ -34,8 +35,11 @@ const (
 	BackupDigest = "digest"
 )
 
-// BackupFull is an argument of BackupNow.
-const BackupFull = "full"
+// Arguments of BackupNow.
+const (
+	BackupFull        = "full"         // make a full backup even if none is due
+	BackupAcceptOlder = "accept-older" // clear BackupVolume.Newer
+)
 
 // BackupDefinitions is the name of the file that holds the definitions in a backup.
 const BackupDefinitions = "definitions.json"
@@ -81,6 +85,8 @@ type BackupHost struct {
 	State       string `json:"state"`
 	// EverySeconds is the interval of the backups.
 	EverySeconds uint32 `json:"every_seconds,omitempty"`
+	// Shortened is set if the interval was shortened so recently that no backup can be late yet.
+	Shortened bool `json:"shortened,omitempty"`
 	// Last is when this cluster's newest backup in the destination began, or was last found to be current, or zero.
 	Last time.Time `json:"last,omitzero"`
 	// Overdue is when the lack of a newer backup becomes an alarm. It is zero if there is nothing to back up.
@@ -105,6 +111,11 @@ type BackupProgress struct {
 	First time.Time `json:"first,omitzero"`
 	// Verified is as VolumeStatus.BackupVerified.
 	Verified time.Time `json:"verified,omitzero"`
+	// Loss describes the BackupVolume.Loss of the newest backup, if it has one.
+	Loss string `json:"loss,omitempty"`
+	// Newer is the first BackupVolume.Newer of the newest backup, and NewerTime is when that one began.
+	Newer     string    `json:"newer,omitempty"`
+	NewerTime time.Time `json:"newer_time,omitzero"`
 }
 
 // BackupVerification is the result of reading a whole repository.
@@ -163,6 +174,12 @@ func (b *Backup) HasIntact(project string) bool {
 	return slices.Contains(b.Projects, project) && !slices.Contains(b.Incomplete, project)
 }
 
+// HasIntactVolume reports whether the backup has a volume without any known damage or loss.
+func (b *Backup) HasIntactVolume(name string) bool {
+	v, exists := b.Volume(name)
+	return exists && v.Loss == nil && !slices.Contains(b.Damaged, name)
+}
+
 // IsFromTheFuture reports whether the backup was made by a host whose clock was ahead. It must not count as the newest.
 func (b *Backup) IsFromTheFuture(now time.Time) bool {
 	const clockSkewMax = 5 * time.Minute
@@ -186,6 +203,42 @@ type BackupVolume struct {
 	Download uint64 `json:"download,omitempty"`
 	// Generation is that of a synchronous volume when it had this state.
 	Generation Generation `json:"generation,omitzero"`
+	// Serial numbers the snapshots of a synchronous volume. A state that had none takes the last number.
+	Serial uint64 `json:"serial,omitempty"`
+	// Lone is set if the volume had only one replica.
+	Lone bool `json:"lone,omitempty"`
+	// Newer is set if the volume has gone back in time, as when its host is restored from a disk image. For each such event, it has
+	// the ID of the last backup before, whose data this state lacks.
+	Newer []string `json:"newer,omitempty"`
+	// Loss is set if the state lacks blocks that no replica could supply.
+	Loss *BackupLoss `json:"loss,omitempty"`
+}
+
+// BackupLoss describes the blocks that a backup of a synchronous volume lacks.
+type BackupLoss struct {
+	// Ranges has pairs of an offset and a length, in bytes and in ascending order.
+	Ranges []int64 `json:"ranges"`
+	// Files has the paths of the first few files that are known to use those blocks, and MoreFiles counts the others.
+	Files     []string `json:"files,omitempty"`
+	MoreFiles int      `json:"more_files,omitempty"`
+}
+
+// String returns a phrase such as `the lost sectors of "data/a.jpg"`.
+func (l *BackupLoss) String() string {
+	if len(l.Files) == 0 {
+		return "lost sectors that belong to no known file"
+	}
+
+	var names []string
+	for _, path := range l.Files {
+		names = append(names, strconv.Quote(path))
+	}
+
+	text := "the lost sectors of " + strings.Join(names, ", ")
+	if l.MoreFiles > 0 {
+		text += fmt.Sprintf(" and %d more", l.MoreFiles)
+	}
+	return text
 }
 
 // Generation tells apart the histories that a synchronous volume has had. Each `colloid volumes promote` begins a new one.

@@ -107,12 +107,13 @@ const (
 	Operation_OPERATION_PREPARE    Operation = 84 // fetches and verifies a snapshot for RESTORE, and checks for room
 	Operation_OPERATION_CANCEL     Operation = 85 // stops the group's transfer, if it has one
 	// Opens the disk image of a synchronous volume's snapshot, or without one its present data, and returns the used ranges. If the
-	// image is found, only the four operations below may follow on the stream.
+	// image is found, only the operations below may follow on the stream.
 	Operation_OPERATION_DISK         Operation = 120
 	Operation_OPERATION_DISK_CHANGES Operation = 121 // returns the ranges that may differ from base, if that is found
-	Operation_OPERATION_DISK_READ    Operation = 122 // returns the data of ranges
-	Operation_OPERATION_DISK_HASH    Operation = 123 // returns the SHA-256 of each of the ranges
+	Operation_OPERATION_DISK_READ    Operation = 122 // returns the data of ranges, with zeros for the lost blocks, and the ranges of those
+	Operation_OPERATION_DISK_HASH    Operation = 123 // is like DISK_READ, but returns the SHA-256 of each of the ranges
 	Operation_OPERATION_DISK_KEEP    Operation = 124 // keeps the snapshot and base for a destination
+	Operation_OPERATION_DISK_FILES   Operation = 125 // returns the first files that use the ranges, and their total; nothing can be read afterwards
 )
 
 // Enum value maps for Operation.
@@ -146,6 +147,7 @@ var (
 		122: "OPERATION_DISK_READ",
 		123: "OPERATION_DISK_HASH",
 		124: "OPERATION_DISK_KEEP",
+		125: "OPERATION_DISK_FILES",
 	}
 	Operation_value = map[string]int32{
 		"OPERATION_UNKNOWN":      0,
@@ -176,6 +178,7 @@ var (
 		"OPERATION_DISK_READ":    122,
 		"OPERATION_DISK_HASH":    123,
 		"OPERATION_DISK_KEEP":    124,
+		"OPERATION_DISK_FILES":   125,
 	}
 )
 
@@ -1268,6 +1271,7 @@ type Summary struct {
 	Protected     bool   `protobuf:"varint,102,opt,name=protected,proto3" json:"protected,omitempty"` // no other volume can take its space
 	Frees         *int64 `protobuf:"varint,103,opt,name=frees,proto3,oneof" json:"frees,omitempty"`   // about the bytes that deleting it would free; only the owner knows them
 	Damaged       bool   `protobuf:"varint,104,opt,name=damaged,proto3" json:"damaged,omitempty"`     // it may have lost blocks to damaged sectors
+	Serial        uint64 `protobuf:"varint,105,opt,name=serial,proto3" json:"serial,omitempty"`       // see Lineage
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1426,6 +1430,13 @@ func (x *Summary) GetDamaged() bool {
 		return x.Damaged
 	}
 	return false
+}
+
+func (x *Summary) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
 }
 
 // Label ties a snapshot to the release or the restore that it precedes.
@@ -2156,18 +2167,20 @@ type Request struct {
 	// PREPARE, RESTORE, IMPORT: free the space of a synchronous volume's present data. A rollback then deletes all later snapshots,
 	// and other changes cannot be undone if they are interrupted.
 	Discard bool    `protobuf:"varint,93,opt,name=discard,proto3" json:"discard,omitempty"`
-	Ranges  []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // DISK_READ, DISK_HASH: pairs of an offset and a length, in bytes
+	Ranges  []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // DISK_READ, DISK_HASH, DISK_FILES: pairs of an offset and a length, in bytes
 	// RECEIVE, RESTORE, FILES, EXPORT: the api.Transfer by which volumed reads the backup with content. A RECEIVE or a RESTORE then goes
 	// on without its client, and an equal request waits for its result. FILES and EXPORT store only what differs from the snapshot.
 	Transfer string `protobuf:"bytes,123,opt,name=transfer,proto3" json:"transfer,omitempty"`
 	// With a transfer: the backup is a disk image of so many bytes, of which size are in use. The reply to RECEIVE has found set if the
 	// owner keeps the blocks that RESTORE needs.
-	DiskSize      int64  `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
-	Ticket        uint64 `protobuf:"fixed64,124,opt,name=ticket,proto3" json:"ticket,omitempty"`                                // RESTORE with a transfer: if an equal request with this ticket has succeeded, only return its result
-	Queue         bool   `protobuf:"varint,125,opt,name=queue,proto3" json:"queue,omitempty"`                                   // with a transfer: reply at once, and begin when the host has finished its earlier transfers
-	IsNew         bool   `protobuf:"varint,126,opt,name=is_new,json=isNew,proto3" json:"is_new,omitempty"`                      // RESTORE with a transfer: the volume has no data yet, so an interruption keeps what has arrived
-	Reserved      uint64 `protobuf:"varint,100,opt,name=reserved,proto3" json:"reserved,omitempty"`                             // PREPARE: the bytes that the same restore needs for other volumes on these hosts
-	AcceptDamage  bool   `protobuf:"varint,101,opt,name=accept_damage,json=acceptDamage,proto3" json:"accept_damage,omitempty"` // RESTORE: fill the lost blocks of a synchronous volume's snapshot with zeros
+	DiskSize int64  `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
+	Ticket   uint64 `protobuf:"fixed64,124,opt,name=ticket,proto3" json:"ticket,omitempty"`           // RESTORE with a transfer: if an equal request with this ticket has succeeded, only return its result
+	Queue    bool   `protobuf:"varint,125,opt,name=queue,proto3" json:"queue,omitempty"`              // with a transfer: reply at once, and begin when the host has finished its earlier transfers
+	IsNew    bool   `protobuf:"varint,126,opt,name=is_new,json=isNew,proto3" json:"is_new,omitempty"` // RESTORE with a transfer: the volume has no data yet, so an interruption keeps what has arrived
+	Reserved uint64 `protobuf:"varint,100,opt,name=reserved,proto3" json:"reserved,omitempty"`        // PREPARE: the bytes that the same restore needs for other volumes on these hosts
+	// RESTORE: fill the lost blocks of a synchronous volume's snapshot with zeros. EXPORT: first read all blocks, and leave out the
+	// files that use lost ones.
+	AcceptDamage  bool `protobuf:"varint,101,opt,name=accept_damage,json=acceptDamage,proto3" json:"accept_damage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2462,21 +2475,22 @@ type Reply struct {
 	Result   *Summary `protobuf:"bytes,80,opt,name=result,proto3" json:"result,omitempty"`      // SNAPSHOT, PREPARE
 	Captured int64    `protobuf:"varint,81,opt,name=captured,proto3" json:"captured,omitempty"` // SNAPSHOT: when the volume last equalled the result, in Unix nanoseconds
 	// SNAPSHOT: the base is at hand. PREPARE: the snapshot is, so a failure has another cause.
-	Found         bool    `protobuf:"varint,82,opt,name=found,proto3" json:"found,omitempty"`
-	Damaged       bool    `protobuf:"varint,83,opt,name=damaged,proto3" json:"damaged,omitempty"`  // RECEIVE, VERIFY: the chain is at fault
-	Verified      []byte  `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
-	Files         []*File `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
-	Untrusted     bool    `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"`                // EXPORT, FILES: see Summary
-	Needed        uint64  `protobuf:"varint,100,opt,name=needed,proto3" json:"needed,omitempty"`                     // PREPARE: the bytes that the restore takes on each host of a synchronous volume
-	Incomplete    bool    `protobuf:"varint,101,opt,name=incomplete,proto3" json:"incomplete,omitempty"`             // a rollback or an import of a synchronous volume has begun and not finished
-	Unlisted      string  `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`                   // why the cell cannot list the snapshots of a synchronous volume
-	Ranges        []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`              // DISK, DISK_CHANGES: as in Request, in ascending order
-	DiskSize      int64   `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"` // DISK
-	Fallback      string  `protobuf:"bytes,122,opt,name=fallback,proto3" json:"fallback,omitempty"`                  // with damaged: the newest earlier backup that does not need the damaged piece of a disk image
-	NoSpace       bool    `protobuf:"varint,123,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`    // the error is that the hosts of a synchronous volume have no free space
-	Transferring  bool    `protobuf:"varint,124,opt,name=transferring,proto3" json:"transferring,omitempty"`         // HISTORY: the group has an unfinished transfer
-	Resumable     bool    `protobuf:"varint,125,opt,name=resumable,proto3" json:"resumable,omitempty"`               // a transfer was interrupted, and repeating the request continues it
-	Readable      string  `protobuf:"bytes,90,opt,name=readable,proto3" json:"readable,omitempty"`                   // see Connect
+	Found         bool     `protobuf:"varint,82,opt,name=found,proto3" json:"found,omitempty"`
+	Damaged       bool     `protobuf:"varint,83,opt,name=damaged,proto3" json:"damaged,omitempty"`  // RECEIVE, VERIFY: the chain is at fault. EXPORT with accept_damage: some blocks are lost
+	Verified      []byte   `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
+	Files         []*File  `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
+	Untrusted     bool     `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"`                // EXPORT, FILES: see Summary
+	Needed        uint64   `protobuf:"varint,100,opt,name=needed,proto3" json:"needed,omitempty"`                     // PREPARE: the bytes that the restore takes on each host of a synchronous volume
+	Incomplete    bool     `protobuf:"varint,101,opt,name=incomplete,proto3" json:"incomplete,omitempty"`             // a rollback or an import of a synchronous volume has begun and not finished
+	Unlisted      string   `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`                   // why the cell cannot list the snapshots of a synchronous volume
+	Ranges        []int64  `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`              // DISK and its operations: as in Request, in ascending order
+	DiskSize      int64    `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"` // DISK
+	Fallback      string   `protobuf:"bytes,122,opt,name=fallback,proto3" json:"fallback,omitempty"`                  // with damaged: the newest earlier backup that does not need the damaged piece of a disk image
+	NoSpace       bool     `protobuf:"varint,123,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`    // the error is that the hosts of a synchronous volume have no free space
+	Transferring  bool     `protobuf:"varint,124,opt,name=transferring,proto3" json:"transferring,omitempty"`         // HISTORY: the group has an unfinished transfer
+	Resumable     bool     `protobuf:"varint,125,opt,name=resumable,proto3" json:"resumable,omitempty"`               // a transfer was interrupted, and repeating the request continues it
+	Readable      string   `protobuf:"bytes,90,opt,name=readable,proto3" json:"readable,omitempty"`                   // see Connect
+	Lineage       *Lineage `protobuf:"bytes,126,opt,name=lineage,proto3" json:"lineage,omitempty"`                    // from the owner of a synchronous volume, together with its snapshots
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2728,6 +2742,74 @@ func (x *Reply) GetReadable() string {
 	return ""
 }
 
+func (x *Reply) GetLineage() *Lineage {
+	if x != nil {
+		return x.Lineage
+	}
+	return nil
+}
+
+// Lineage lists the snapshots from which a synchronous volume's data descends, by their serial numbers.
+type Lineage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         uint64                 `protobuf:"varint,1,opt,name=start,proto3" json:"start,omitempty"` // the number of the last restore from a backup, or 0
+	Last          uint64                 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	Marks         []uint32               `protobuf:"varint,3,rep,packed,name=marks,proto3" json:"marks,omitempty"` // the low 16 bits of the SnapshotNumber of the last snapshots after start, oldest first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lineage) Reset() {
+	*x = Lineage{}
+	mi := &file_volume_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lineage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lineage) ProtoMessage() {}
+
+func (x *Lineage) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
+func (*Lineage) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Lineage) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *Lineage) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *Lineage) GetMarks() []uint32 {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 // File describes an Entry.
 type File struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2742,7 +2824,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_volume_proto_msgTypes[22]
+	mi := &file_volume_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2836,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[22]
+	mi := &file_volume_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2849,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{22}
+	return file_volume_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *File) GetPath() []byte {
@@ -2817,7 +2899,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_volume_proto_msgTypes[23]
+	mi := &file_volume_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +2911,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[23]
+	mi := &file_volume_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +2924,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{23}
+	return file_volume_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Usage) GetSnapshots() uint64 {
@@ -2878,7 +2960,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_volume_proto_msgTypes[24]
+	mi := &file_volume_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +2972,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[24]
+	mi := &file_volume_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +2985,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{24}
+	return file_volume_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Note) GetTime() int64 {
@@ -3024,7 +3106,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05lease\x18\x0f \x01(\x03R\x05lease\x12\x1a\n" +
 	"\bpristine\x18\x10 \x01(\bR\bpristine\x12\x18\n" +
 	"\aclosing\x18\x11 \x01(\bR\aclosing\x12\x17\n" +
-	"\aat_rest\x18\x12 \x01(\bR\x06atRest\"\xcd\x03\n" +
+	"\aat_rest\x18\x12 \x01(\bR\x06atRest\"\xe5\x03\n" +
 	"\aSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -3044,7 +3126,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x05until\x18e \x01(\x03R\x05until\x12\x1c\n" +
 	"\tprotected\x18f \x01(\bR\tprotected\x12\x19\n" +
 	"\x05frees\x18g \x01(\x03H\x00R\x05frees\x88\x01\x01\x12\x18\n" +
-	"\adamaged\x18h \x01(\bR\adamagedB\b\n" +
+	"\adamaged\x18h \x01(\bR\adamaged\x12\x16\n" +
+	"\x06serial\x18i \x01(\x04R\x06serialB\b\n" +
 	"\x06_frees\"E\n" +
 	"\x05Label\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
@@ -3136,7 +3219,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05queue\x18} \x01(\bR\x05queue\x12\x15\n" +
 	"\x06is_new\x18~ \x01(\bR\x05isNew\x12\x1a\n" +
 	"\breserved\x18d \x01(\x04R\breserved\x12#\n" +
-	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\x8a\b\n" +
+	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\xbd\b\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -3172,10 +3255,15 @@ const file_volume_proto_rawDesc = "" +
 	"\bno_space\x18{ \x01(\bR\anoSpace\x12\"\n" +
 	"\ftransferring\x18| \x01(\bR\ftransferring\x12\x1c\n" +
 	"\tresumable\x18} \x01(\bR\tresumable\x12\x1a\n" +
-	"\breadable\x18Z \x01(\tR\breadable\x1a:\n" +
+	"\breadable\x18Z \x01(\tR\breadable\x121\n" +
+	"\alineage\x18~ \x01(\v2\x17.colloid.volume.LineageR\alineage\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"l\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"I\n" +
+	"\aLineage\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\x04R\x04last\x12\x14\n" +
+	"\x05marks\x18\x03 \x03(\rR\x05marks\"l\n" +
 	"\x04File\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x12\n" +
@@ -3198,7 +3286,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\x84\x05\n" +
+	"\vROLE_DELETE\x10\x05*\x9e\x05\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -3228,7 +3316,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x16OPERATION_DISK_CHANGES\x10y\x12\x17\n" +
 	"\x13OPERATION_DISK_READ\x10z\x12\x17\n" +
 	"\x13OPERATION_DISK_HASH\x10{\x12\x17\n" +
-	"\x13OPERATION_DISK_KEEP\x10|B\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
+	"\x13OPERATION_DISK_KEEP\x10|\x12\x18\n" +
+	"\x14OPERATION_DISK_FILES\x10}B\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
 
 var (
 	file_volume_proto_rawDescOnce sync.Once
@@ -3243,7 +3332,7 @@ func file_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_volume_proto_goTypes = []any{
 	(Role)(0),             // 0: colloid.volume.Role
 	(Operation)(0),        // 1: colloid.volume.Operation
@@ -3269,18 +3358,19 @@ var file_volume_proto_goTypes = []any{
 	(*Live)(nil),          // 21: colloid.volume.Live
 	(*Request)(nil),       // 22: colloid.volume.Request
 	(*Reply)(nil),         // 23: colloid.volume.Reply
-	(*File)(nil),          // 24: colloid.volume.File
-	(*Usage)(nil),         // 25: colloid.volume.Usage
-	(*Note)(nil),          // 26: colloid.volume.Note
-	nil,                   // 27: colloid.volume.Desired.LimitsEntry
-	nil,                   // 28: colloid.volume.Reply.VolumesEntry
+	(*Lineage)(nil),       // 24: colloid.volume.Lineage
+	(*File)(nil),          // 25: colloid.volume.File
+	(*Usage)(nil),         // 26: colloid.volume.Usage
+	(*Note)(nil),          // 27: colloid.volume.Note
+	nil,                   // 28: colloid.volume.Desired.LimitsEntry
+	nil,                   // 29: colloid.volume.Reply.VolumesEntry
 }
 var file_volume_proto_depIdxs = []int32{
 	3,  // 0: colloid.volume.Command.desired:type_name -> colloid.volume.Desired
 	6,  // 1: colloid.volume.Command.connect:type_name -> colloid.volume.Connect
 	4,  // 2: colloid.volume.Command.history:type_name -> colloid.volume.History
 	0,  // 3: colloid.volume.Desired.role:type_name -> colloid.volume.Role
-	27, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
+	28, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
 	0,  // 5: colloid.volume.History.role:type_name -> colloid.volume.Role
 	7,  // 6: colloid.volume.Connect.scope:type_name -> colloid.volume.Scope
 	9,  // 7: colloid.volume.Event.host:type_name -> colloid.volume.Host
@@ -3296,16 +3386,17 @@ var file_volume_proto_depIdxs = []int32{
 	1,  // 17: colloid.volume.Request.operation:type_name -> colloid.volume.Operation
 	13, // 18: colloid.volume.Request.label:type_name -> colloid.volume.Label
 	12, // 19: colloid.volume.Reply.snapshots:type_name -> colloid.volume.Summary
-	26, // 20: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
-	28, // 21: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
-	25, // 22: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
+	27, // 20: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
+	29, // 21: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
+	26, // 22: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
 	12, // 23: colloid.volume.Reply.result:type_name -> colloid.volume.Summary
-	24, // 24: colloid.volume.Reply.files:type_name -> colloid.volume.File
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	25, // 24: colloid.volume.Reply.files:type_name -> colloid.volume.File
+	24, // 25: colloid.volume.Reply.lineage:type_name -> colloid.volume.Lineage
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_volume_proto_init() }
@@ -3332,7 +3423,7 @@ func file_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_volume_proto_rawDesc), len(file_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -271,7 +271,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	}
 
 	for _, id := range c.cellIDs() {
-		if view := c.views.cells[id]; view.restarting(c.now) {
+		if view := c.views.cells[id]; view.restarting(c.now) && c.members.Len() > 0 {
 			add(api.AlarmCellRestarting.Warning(
 				fmt.Sprintf("%v is restarting a daemon, so a failover is delayed for up to %v", id,
 					view.restartUntil.Sub(c.now).Round(time.Second)),

@@ -26,6 +26,7 @@ var unfuzzed = map[string]string{
 	"volumed/blockd file.Read":                 "copies bytes unparsed",
 	"volumed/blockd mount.Read":                "copies bytes unparsed",
 	"volumed/blockd presentView.Read":          "copies bytes unparsed",
+	"volumed/syncvolume readAroundLoss":        "copies bytes unparsed",
 	"volumed/blockd joinedFile.Read":           "copies bytes unparsed",
 	"volumed/blockd historyDevice.Read":        "copies bytes unparsed",
 	"volumed/blockd/replica closedDevice.Read": "copies bytes unparsed",

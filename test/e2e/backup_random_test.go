@@ -117,7 +117,6 @@ func (h *backupHistory) sumsIn(directory string) (string, error) {
 	return string(output), err
 }
 
-// awaitReplicas accepts a degraded volume, because a rescue can leave lost sectors that no file uses.
 func (h *backupHistory) awaitReplicas() {
 	h.awaitStatus("three current replicas", func(s *api.Status) bool {
 		if len(s.Volumes) == 0 {
@@ -133,7 +132,7 @@ func (h *backupHistory) awaitReplicas() {
 func (h *backupHistory) look() (sums string) {
 	h.wait("the files", func(context.Context) (err error) {
 		h.awaitReplicas()
-		h.served(h.Running(), "ok", "degraded")
+		h.served(h.Running(), "ok")
 		sums, err = h.sumsIn(h.owner.Directory + "/mountd/groups/db-0/live/data")
 		return err
 	})
@@ -276,7 +275,8 @@ func (h *backupHistory) rescue() {
 	// The command offers two ways on: to check the rescued data, or to restore a backup.
 	h.awaitReplicas()
 	succeeds := func(arguments ...string) bool { return h.Cells[0].CLI(h.t.Context(), arguments...).Run() == nil }
-	if succeeds("volumes", "scrub", "db") && succeeds("volumes", "fsck", "db", "--repair") {
+	succeeds("volumes", "scrub", "db") // it finds all lost sectors
+	if succeeds("volumes", "fsck", "db", "--repair") {
 		h.present = h.look()
 	} else {
 		h.t.Log("the rescued volume is damaged")

@@ -275,7 +275,7 @@ func (s *smallShop) restoreAsAdvised(text string) {
 
 func (s *smallShop) rescueAsAdvised() {
 	status := s.eventually("colloid status", "volumes promote")
-	s.restoreAsAdvised(s.show("yes | "+s.advised(status, "colloid volumes promote"), "mix old and new data", "the newest backup has"))
+	s.restoreAsAdvised(s.show("yes | "+s.advised(status, "colloid volumes promote"), "mix old and new data", "The newest backup has"))
 }
 
 func TestOneHostRecoversByItsOwnAdvice(t *testing.T) {

@@ -113,7 +113,7 @@ var backupMutants = []mutant{
 	{
 		name:  "backup-check-compares-nothing",
 		file:  "addons/backup/disk_check.go",
-		edits: []edit{{"!= sums[i] {", "!= sums[i] && false {"}},
+		edits: []edit{{"!= sums[i] &&", "!= sums[i] && false &&"}},
 		suite: suite{"addons/backup", "TestALostChangeIsFound"},
 	},
 	{

@@ -193,7 +193,7 @@ var mutants = []mutant{
 	{
 		name:  "thin-full-disk-stops-replica",
 		file:  "volumed/blockd/replica/persist.go",
-		edits: []edit{{"store.IsFull(err)", "false"}},
+		edits: []edit{{"store.IsFull(err) {", "false {"}},
 		suite: suite{"volumed/blockd/replica", "TestAStarvedFollowerWaits"},
 	},
 	{

@@ -1,10 +1,12 @@
 package sim
 
 import (
+	"encoding/binary"
 	"slices"
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
 
@@ -28,4 +30,31 @@ func TestRestoredHostsFindEachOther(t *testing.T) {
 		})
 		until(t, w, 2*time.Minute, "the cluster to form", w.Formed)
 	}
+}
+
+func TestACopyOfTheOnlyHostWaitsForAnOperator(t *testing.T) {
+	t.Parallel()
+	s := site{form(t, Options{Seed: 1, Cells: 1}), t}
+	s.apply("spread.web", nil)
+	s.pass(2 * time.Minute) // until the store is saved
+
+	n := s.Node(0)
+	original := n.ID()
+	n.PowerOff()
+	n.disk.predecessor = n.disk.identity
+	n.disk.identify()
+
+	// The second boot no longer sees that the identity is new.
+	for range 2 {
+		n.PowerOff()
+		n.Boot()
+		s.pass(10 * time.Minute)
+		s.expectAlarms(api.AlarmCellCopied, api.AlarmWorkloadUnavailable)
+		if running := n.Running(); len(running) > 0 {
+			t.Fatalf("the copy runs %v", running)
+		}
+	}
+
+	n.Command(cell.Request{Code: api.CodeForget, Payload: binary.BigEndian.AppendUint64(nil, uint64(original))}, func(cell.Response) {})
+	s.await("spread.web", 1, 2*time.Minute)
 }

@@ -51,7 +51,8 @@ func (d Download) Verify(ctx context.Context, conn *volumepb.Conn) error {
 // ServeFiles answers OPERATION_EXPORT and OPERATION_FILES from a temporary copy of the whole backup.
 func (d Download) ServeFiles(ctx context.Context, conn *volumepb.Conn) error {
 	if d.Request.DiskSize != 0 {
-		return explainFull(d.withDisk(ctx, func(root string) error { return ServeTree(ctx, conn, d.Request, root) }))
+		lost := blocks.Set{}
+		return explainFull(d.withDisk(ctx, lost, func(root string) error { return ServeTree(ctx, conn, d.Request, root, lost) }))
 	}
 
 	return d.withStore(true, func(store *cas.Store) error {
@@ -63,10 +64,10 @@ func (d Download) ServeFiles(ctx context.Context, conn *volumepb.Conn) error {
 	})
 }
 
-// ServeTree answers OPERATION_EXPORT and OPERATION_FILES from a mounted file system.
-func ServeTree(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, root string) error {
+// ServeTree answers OPERATION_EXPORT and OPERATION_FILES from a mounted file system. An export omits the files that use lost blocks.
+func ServeTree(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, root string, lost blocks.Set) error {
 	if q.Operation == volumepb.Operation_OPERATION_EXPORT {
-		return filesnapshot.ExportTree(ctx, root, conn, func() error { return volume.ConfirmReads(root) }, q.Paths...)
+		return filesnapshot.ExportIntact(ctx, root, lost, conn, func() error { return volume.ConfirmReads(root) }, q.Paths...)
 	}
 
 	send := func(files []*volumepb.File) error { return conn.Send(&volumepb.Reply{Files: files}) }
@@ -128,7 +129,7 @@ func (d Download) addProgress(bytes int) { d.Replica.Progress.Add(uint64(bytes))
 
 // readDiskFiles downloads a disk image, and stores its files as a snapshot.
 func (d Download) readDiskFiles(ctx context.Context, store *cas.Store) (s *filesnapshot.Snapshot, err error) {
-	err = d.withDisk(ctx, func(root string) (err error) {
+	err = d.withDisk(ctx, nil, func(root string) (err error) {
 		scanner := filesnapshot.NewScanner(store, root, d.Replica.Temporary())
 		scanner.Progress = d.addProgress
 		s, err = scanner.TakeUnrelated(ctx)
@@ -141,8 +142,8 @@ func (d Download) readDiskFiles(ctx context.Context, store *cas.Store) (s *files
 }
 
 // withDisk downloads a disk image, and passes its root directory to work. mountd provides a temporary file for the image, and
-// then checks and mounts it.
-func (d Download) withDisk(ctx context.Context, work func(root string) error) error {
+// then checks and mounts it. For lost, see blocks.Receiver.
+func (d Download) withDisk(ctx context.Context, lost blocks.Set, work func(root string) error) error {
 	if !blocks.ValidImageSize(d.Request.DiskSize) {
 		return ErrInvalidDiskSize
 	}
@@ -172,7 +173,7 @@ func (d Download) withDisk(ctx context.Context, work func(root string) error) er
 		_, err := image.WriteAt(data, offset)
 		return err
 	}
-	if _, err := d.ReadDisk(ctx, blocks.Receiver{Present: image, Put: write}); err != nil {
+	if _, err := d.ReadDisk(ctx, blocks.Receiver{Present: image, Put: write, Lost: lost}); err != nil {
 		return err
 	}
 

@@ -42,6 +42,7 @@ type history struct {
 
 	collections, moved atomic.Int64 // see holder.Listing
 	isFull             atomic.Bool  // a write has found the history at its largest size since the last collection
+	isSalvaging        atomic.Bool  // see holder.Session.BeginSalvage
 
 	// The volume's mutex guards the rest.
 	log      *undo.Log // nil until it is open, and constant from then on
@@ -144,6 +145,9 @@ func (h *history) open(config undo.Config) error {
 		slog.Error("the list of snapshots was damaged on all replicas, so the snapshots are lost", "volume", v.group)
 		if err := log.SetLoss(undo.Loss{Time: time.Now().UnixNano()}); err != nil {
 			return fmt.Errorf("record the loss of the snapshots: %w", err)
+		}
+		if err := restartLineage(log); err != nil {
+			return fmt.Errorf("number the snapshots anew: %w", err)
 		}
 	}
 	if recovery.RebuiltBitmap {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -20,12 +21,15 @@ import (
 // soleOwner is the only replica of a volume with an undo log, on real files. It implements replica.Disk.
 type soleOwner struct {
 	*mount
-	t         *testing.T
-	directory string
-	isFull    atomic.Bool
-	taken     atomic.Int64 // the bytes of other files on its disk
-	stop      func()
-	idle      idleSnapshot // for the next start
+	t             *testing.T
+	directory     string
+	isFull        atomic.Bool
+	taken         atomic.Int64 // the bytes of other files on its disk
+	skipped       atomic.Int64 // nanoseconds by which its clock is ahead
+	refusedTables atomic.Int64 // the writes to the table of extents that isFull has made fail
+	badPage       *badPage     // may be nil
+	stop          func()
+	idle          idleSnapshot // for the next start
 }
 
 func newSoleOwner(t *testing.T) *soleOwner {
@@ -51,7 +55,9 @@ func (o *soleOwner) Measure(int64, bool) replica.DiskSpace {
 }
 
 // start plays a new process that serves the mount with the given ID.
-func (o *soleOwner) start(id uint64) {
+func (o *soleOwner) start(id uint64) { mustSucceed(o.t, o.tryStart(id)) }
+
+func (o *soleOwner) tryStart(id uint64) error {
 	d := &Daemon{}
 	d.policy.Store(&Policy{Delete: true})
 	v := &volume{daemon: d, directory: o.directory, mounts: mountHistory{idle: o.idle}}
@@ -61,11 +67,20 @@ func (o *soleOwner) start(id uint64) {
 	var err error
 	v.files, err = openFiles(o.directory, os.O_RDWR)
 	mustSucceed(o.t, err)
+
+	files := o.badPage.in(v.files)
+	files.Extents = tableFile{files.Extents, o}
+	clock := func() time.Duration { return now() + time.Duration(o.skipped.Load()) }
 	v.do(func() {
-		v.replica, err = replica.Open(replica.Config{Files: v.files.store(), Now: now, Send: v.send, Background: v.inBackground})
-		mustSucceed(o.t, err)
-		v.space = replica.NewSpace(v.replica, o, func() {})
+		v.replica, err = replica.Open(replica.Config{Files: files, Now: clock, Send: v.send, Background: v.inBackground})
+		if err == nil {
+			v.space = replica.NewSpace(v.replica, o, func() {})
+		}
 	})
+	if err != nil {
+		v.close()
+		return err
+	}
 
 	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: holder.Report{Mount: id, Mounted: true},
 		stage: make([]byte, replica.StageSize(logSize))}
@@ -90,6 +105,7 @@ func (o *soleOwner) start(id uint64) {
 		ticker.Wait()
 		v.close()
 	})
+	return nil
 }
 
 func (o *soleOwner) await(what string, isDone func() bool) {
@@ -126,6 +142,9 @@ func (o *soleOwner) takeFor(reason string) uint64 {
 	o.t.Helper()
 	taken, err := o.session().Take(holder.Snapshot{Reason: reason})
 	mustSucceed(o.t, err)
+	if taken.Serial == 0 {
+		o.t.Fatal("the snapshot has no serial number")
+	}
 	return taken.ID
 }
 
@@ -286,4 +305,40 @@ func TestNoFurtherViewOpensWhileIndexesTakeTooMuchMemory(t *testing.T) {
 		t.Error("a further view has opened")
 	}
 	mustSucceed(t, o.detach().RollBack(id, withUndo))
+}
+
+// tableFile is a table of extents that needs space for every write.
+type tableFile struct {
+	store.File
+	owner *soleOwner
+}
+
+func (f tableFile) Write(p []byte, offset int64) error {
+	if f.owner.isFull.Load() {
+		f.owner.refusedTables.Add(1)
+		return syscall.ENOSPC
+	}
+	return f.File.Write(p, offset)
+}
+
+func TestACheckpointWaitsForSpaceAndAnIdleReplicaMakesNone(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("ab")
+	o.isFull.Store(true)
+	o.await("several attempts", func() bool {
+		o.skipped.Add(int64(time.Second))
+		return o.refusedTables.Load() > 3
+	})
+	o.fill("xy")
+
+	o.isFull.Store(false)
+	o.quieten()
+	o.expect(o.Read, "xy")
+
+	path, end := filepath.Join(o.directory, "checkpoint"), o.skipped.Load()+int64(40*time.Second)
+	before, _ := os.ReadFile(path)
+	o.await("some idle time", func() bool { return o.skipped.Add(int64(time.Second)) > end })
+	if after, _ := os.ReadFile(path); !bytes.Equal(before, after) {
+		t.Error("an idle replica has made a checkpoint")
+	}
 }

@@ -385,6 +385,9 @@ func (m *mount) Read(p []byte, offset int64) error {
 
 	for start := time.Now(); time.Since(start) < replica.RepairWait; {
 		err = h.serve(func(log *undo.Log) error { return log.Read(p, offset) })
+		if undo.IsLoss(err) && h.isSalvaging.Load() {
+			_, err = h.readStored(p, offset)
+		}
 		if damage, isDamaged := errors.AsType[*undo.DamageError](err); !isDamaged || damage.IsPermanent {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"slices"
 	"testing"
 
 	"colloid.net/ipc/volumepb"
@@ -309,4 +310,23 @@ func TestAResetNeedsNoSpaceAndFinishesOnlyBeneathANewMount(t *testing.T) {
 
 	o.restart(2)
 	o.expect(o.Read, "ab-")
+}
+
+func TestTheLineageOutlastsDeletionsAndRollbacks(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("a")
+	first := o.take()
+	o.fill("b")
+	second := o.take()
+
+	s := o.detach()
+	mustSucceed(t, s.RollBack(first, holder.Undo{Discard: true}))
+	mustSucceed(t, s.Delete(first))
+	o.restart(2)
+
+	listing, err := o.detach().List()
+	mustSucceed(t, err)
+	if got := listing.Lineage; got.Last != 2 || !slices.Equal(got.Marks, []uint16{uint16(first), uint16(second)}) {
+		t.Errorf("the lineage is %+v", got)
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 
 	"colloid.net/internal/audit"
+	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
@@ -76,7 +77,7 @@ func sessionError(err error) *holder.Error {
 		described.Code = holder.ErrNoSnapshot
 	case errors.Is(err, undo.ErrUntrusted):
 		described.Code = holder.ErrUntrusted
-	case errors.Is(err, undo.ErrLostBlock):
+	case undo.IsLoss(err), errors.Is(err, replica.ErrLost):
 		described.Code = holder.ErrLostBlocks
 	case errors.Is(err, undo.ErrNoSpace):
 		described.Code = holder.ErrNoSpace
@@ -92,6 +93,7 @@ func (s *session) execute(call holder.Call, input []byte) (result holder.Result,
 	switch call.Method {
 	case holder.MethodList:
 		result.Listing, err = s.volume.listSnapshots()
+		result.Listing.Lineage = s.volume.lineage()
 	case holder.MethodOpen:
 		result, err = s.open(call.ID)
 	case holder.MethodRead:
@@ -151,6 +153,16 @@ func (s *session) executeAsOwner(call holder.Call, input []byte) (result holder.
 		err = r.commit(call.Undo)
 	case holder.MethodAbandon:
 		err = r.abandon()
+	case holder.MethodRestart:
+		err = restartLineage(h.log)
+	case holder.MethodBeginSalvage:
+		err = r.beginSalvage()
+	case holder.MethodEndSalvage:
+		h.isSalvaging.Store(false)
+	case holder.MethodLost:
+		result.Changes, err = h.lostBlocks()
+	case holder.MethodAdopt:
+		err = r.adopt(call.Range)
 	default:
 		err = fmt.Errorf("unknown method %.40q", call.Method)
 	}
@@ -178,10 +190,7 @@ func (s *session) changeImage(call holder.Call, input []byte) (result holder.Res
 		return result, s.image.Zero(call.Range.Offset, call.Range.Length)
 	}
 
-	if snapshot, isSnapshot := s.image.(*snapshotView); isSnapshot {
-		snapshot.failure.Store(nil) // the client has seen each failure, and has replaced the blocks that it could not read
-	}
-
+	s.image.forgetFailures() // the client has seen each, and has replaced the blocks that it could not read
 	s.shared = rand.Uint64() | 1
 	s.volume.sharedViews.Store(s.shared, s.image)
 	s.image = nil

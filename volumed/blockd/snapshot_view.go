@@ -98,6 +98,8 @@ func (s *snapshotView) close() {
 	s.scratch.Close()
 }
 
+func (s *snapshotView) forgetFailures() { s.failure.Store(nil) }
+
 func (s *snapshotView) describe() holder.Image {
 	return holder.Image{Snapshot: describeSnapshot(s.snapshot), Size: s.snapshot.Size, Used: s.used}
 }

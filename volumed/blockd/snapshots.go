@@ -71,6 +71,15 @@ func (v *volume) workingHistory() *history {
 	return h
 }
 
+// lineage returns nil unless this host has mounted the volume.
+func (v *volume) lineage() *holder.Lineage {
+	h, err := v.openHistory()
+	if err != nil {
+		return nil
+	}
+	return new(holder.Lineage(h.log.State().Lineage))
+}
+
 // listSnapshots never waits for another host.
 func (v *volume) listSnapshots() (holder.Listing, error) {
 	if h := v.workingHistory(); h != nil {
@@ -142,9 +151,21 @@ func (h *history) take(wanted holder.Snapshot) (holder.Snapshot, error) {
 		return holder.Snapshot{}, err
 	}
 
+	for _, s := range h.log.State().Snapshots {
+		if s.ID == added.ID {
+			added.Serial = s.Serial
+		}
+	}
+
 	v.do(func() { h.taken = takenSnapshot{added.ID, changes} })
 	signal(h.garbage)
 	return describeSnapshot(added), nil
+}
+
+// restartLineage takes the next serial number from the clock, because a volume that has gone back in time does not know which ones
+// it has used.
+func restartLineage(log *undo.Log) error {
+	return log.RestartLineage(uint64(max(0, time.Now().UnixMilli())))
 }
 
 func (h *history) newest() (s undo.Snapshot, exists bool) {
@@ -207,6 +228,6 @@ func describeSnapshot(s undo.Snapshot) holder.Snapshot {
 	return holder.Snapshot{
 		ID: s.ID, Time: time.Unix(0, s.Time), Until: time.Unix(0, max(s.Time, s.Until)), Reason: s.Reason,
 		Label: s.Label, Release: s.Release, IsGood: s.IsGood, Round: s.Round, Bytes: s.Bytes, Files: s.Files,
-		IsUntrusted: s.IsUntrusted, MayLackBlocks: s.MayLackBlocks,
+		IsUntrusted: s.IsUntrusted, MayLackBlocks: s.MayLackBlocks, Serial: s.Serial,
 	}
 }

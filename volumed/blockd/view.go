@@ -5,6 +5,7 @@ import (
 	"iter"
 	"log/slog"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"colloid.net/volumed/blockd/fuse"
@@ -27,6 +28,7 @@ const (
 type view interface {
 	fuse.Device
 	describe() holder.Image
+	forgetFailures()
 	close()
 }
 
@@ -125,6 +127,7 @@ type presentView struct {
 	view    *store.View
 	isUsed  func(extent int64) bool
 	scratch scratchFile
+	hasLoss atomic.Bool // a read has needed a lost sector
 }
 
 // presentWait is how long a view of the present data waits for the previous one to close.
@@ -183,6 +186,8 @@ func (m *presentView) close() {
 	m.volume.presentView.Unlock()
 }
 
+func (m *presentView) forgetFailures() { m.hasLoss.Store(false) }
+
 func (m *presentView) describe() holder.Image {
 	used := func(yield func(int64) bool) {
 		for extent := int64(0); extent*extentSize < m.view.Size; extent++ {
@@ -228,6 +233,9 @@ func (m *presentView) Read(p []byte, offset int64) error {
 
 		reading.Run()
 		err = m.do(0, 0, func() error { return m.replica.FinishViewRead(m.view, reading) })
+		if err == replica.ErrLost {
+			m.hasLoss.Store(true)
+		}
 		if err != replica.ErrRepairing && err != replica.ErrWait {
 			return err
 		}
@@ -255,6 +263,9 @@ func (m *presentView) Zero(offset, length int64) error {
 func (m *presentView) Flush() error {
 	if m.scratch.room() < 0 { // the volumes need the space
 		m.volume.do(func() { m.view.Fail(errScratchFull) })
+	}
+	if m.hasLoss.Load() {
+		return replica.ErrLost
 	}
 	return m.do(0, 0, m.view.Err)
 }

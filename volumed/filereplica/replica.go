@@ -184,8 +184,11 @@ func (r *Replica) Note(format string, arguments ...any) {
 	r.addNote(fmt.Sprintf(format, arguments...), false)
 }
 
-// NoteIncomplete is like Note for the attributes that an import or a restore has dropped.
-func (r *Replica) NoteIncomplete(dropped string) { r.addNote("dropped "+dropped, true) }
+// NoteProblem is like Note, but makes the command fail that has caused the event.
+func (r *Replica) NoteProblem(text string) { r.addNote(text, true) }
+
+// NoteIncomplete is like NoteProblem for the attributes that an import or a restore has dropped.
+func (r *Replica) NoteIncomplete(dropped string) { r.NoteProblem("dropped " + dropped) }
 
 // NoteDropped records what restoring a snapshot has left out, if anything.
 func (r *Replica) NoteDropped(s *filesnapshot.Snapshot) {

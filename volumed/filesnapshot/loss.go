@@ -16,38 +16,69 @@ import (
 	"colloid.net/ipc/blocks"
 )
 
-// DescribeLoss names the files below root that use lost blocks of their device. The log gets all names, and the result the first few.
-// Nothing else may change the file system meanwhile.
-func DescribeLoss(ctx context.Context, root string, lost blocks.Set) string {
-	const namesMax = 20
+// Loss describes the files that use the lost blocks of their device.
+type Loss struct {
+	Paths []string // of the first few; the log has all
+	Count int
+	// Blocks has the lost blocks that files use. The others are free, or belong to the file system itself.
+	Blocks blocks.Set
+	// IsPartial is set if some files could not be examined.
+	IsPartial bool
+}
 
+func (l *Loss) add(path string) {
+	const pathsMax = 20
+
+	slog.Warn("a file has lost data to damaged sectors", "path", path)
+	l.Count++
+	l.Paths = append(l.Paths, path)[:min(l.Count, pathsMax)]
+}
+
+// Files names the files.
+func (l *Loss) Files() string {
 	var names []string
-	var count int
-	var hasUnknown bool
+	for _, path := range l.Paths {
+		names = append(names, fmt.Sprintf("%.200q", path))
+	}
+
+	text := strings.Join(names, ", ")
+	if more := l.Count - len(names); more > 0 {
+		text += fmt.Sprintf(" and %d more files, which the log of volumed lists", more)
+	}
+	return text
+}
+
+// FindLoss examines the regular files below root. It reads none of their data. Nothing else may change the file system meanwhile.
+func FindLoss(ctx context.Context, root string, lost blocks.Set) Loss {
+	loss := Loss{Blocks: blocks.Set{}}
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-		var isAffected bool
+		var used []blocks.Range
 		if err == nil && entry.Type().IsRegular() {
-			isAffected, err = usesBlocks(path, lost)
+			used, err = blocksAt(path, lost)
 		}
 
-		hasUnknown = hasUnknown || err != nil
-		if isAffected {
-			name := strings.TrimPrefix(path, root)
-			slog.Warn("a restored file may have lost data", "path", name)
-			count++
-			names = append(names, fmt.Sprintf("%.100q", name))[:min(count, namesMax)]
+		loss.IsPartial = loss.IsPartial || err != nil
+		if len(used) > 0 {
+			loss.add(strings.TrimPrefix(path, root))
+		}
+		for _, run := range used {
+			loss.Blocks.Add(run)
 		}
 		return ctx.Err()
 	})
 
+	loss.IsPartial = loss.IsPartial || err != nil
+	return loss
+}
+
+// DescribeLoss is like FindLoss for a restored backup, and returns a phrase for the operator.
+func DescribeLoss(ctx context.Context, root string, lost blocks.Set) string {
+	loss := FindLoss(ctx, root, lost)
 	text := "the damaged blocks of the backup, which no remaining file uses"
-	if count > 0 {
-		text = "the damaged blocks of the backup; check " + strings.Join(names, ", ")
+	if loss.Count > 0 {
+		text = "the damaged blocks of the backup; check " + loss.Files()
 	}
-	if count > namesMax {
-		text += fmt.Sprintf(" and %d more files, which the log of volumed lists", count-namesMax)
-	}
-	if hasUnknown || err != nil {
+	if loss.IsPartial {
 		text += "; some files could not be examined"
 	}
 	return text
@@ -63,29 +94,36 @@ type fiemap struct {
 	}
 }
 
-func usesBlocks(path string, set blocks.Set) (bool, error) {
+func blocksAt(path string, set blocks.Set) ([]blocks.Range, error) {
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	defer file.Close()
+
+	return blocksOf(file, set)
+}
+
+// blocksOf returns those of some blocks that a file or a directory uses.
+func blocksOf(file *os.File, set blocks.Set) (used []blocks.Range, err error) {
+	if len(set) == 0 {
+		return nil, nil
+	}
 
 	const fsIocFiemap = 0xc020660b
 	request := fiemap{length: math.MaxUint64}
 	request.capacity = uint32(len(request.extents))
 	for {
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, file.Fd(), fsIocFiemap, uintptr(unsafe.Pointer(&request))); errno != 0 {
-			return false, os.NewSyscallError("fiemap", errno)
+			return nil, os.NewSyscallError("fiemap", errno)
 		}
 
 		for _, e := range request.extents[:request.mapped] {
-			if len(blocks.Range{Offset: e.physical, Length: e.length}.Where(set.Has)) > 0 {
-				return true, nil
-			}
+			used = append(used, blocks.Range{Offset: e.physical, Length: e.length}.Where(set.Has)...)
 			request.start = uint64(e.logical + e.length)
 		}
 		if request.mapped < request.capacity {
-			return false, nil
+			return used, nil
 		}
 	}
 }

@@ -29,6 +29,7 @@ const (
 	omittedScattered  omission = "extremely sparse files"
 	omittedLinks      omission = "hard links to omitted files"
 	omittedXattrs     omission = "oversized sets of extended attributes"
+	omittedDamaged    omission = "damaged files"
 	omittedTimes      omission = "modification times before 1678 or after 2262"
 )
 
@@ -37,6 +38,7 @@ type Omissions struct {
 	counts    map[omission]int
 	examples  map[omission]string // the first path of each kind
 	scattered map[string]bool     // the paths of all omittedScattered files
+	damaged   Loss
 }
 
 func newOmissions() *Omissions {
@@ -46,6 +48,10 @@ func newOmissions() *Omissions {
 func (o *Omissions) Error() string {
 	var parts []string
 	for _, what := range slices.Sorted(maps.Keys(o.counts)) {
+		if what == omittedDamaged {
+			parts = append(parts, "the files that have lost data to damaged sectors: "+o.damaged.Files())
+			continue
+		}
 		parts = append(parts, fmt.Sprintf("%d %s, including %.200q", o.counts[what], what, o.examples[what]))
 	}
 	return strings.Join(parts, "; ")

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 )
@@ -19,8 +20,13 @@ import (
 // Snapshot.Export. It calls confirm before it writes the end of the archive, so that no failure leaves a valid one.
 // With paths, the archive has only those files and directories. It may return *Omissions.
 func ExportTree(ctx context.Context, root string, w io.Writer, confirm func() error, paths ...[]byte) error {
+	return ExportIntact(ctx, root, nil, w, confirm, paths...)
+}
+
+// ExportIntact is like ExportTree, but omits the files and directories that use lost blocks of their device.
+func ExportIntact(ctx context.Context, root string, lost blocks.Set, w io.Writer, confirm func() error, paths ...[]byte) error {
 	const xattrSizeMax = 64 << 10
-	t := &treeExport{archive: newArchiveWriter(w), links: map[uint64]string{}, buffer: make([]byte, xattrSizeMax)}
+	t := &treeExport{archive: newArchiveWriter(w), links: map[uint64]string{}, buffer: make([]byte, xattrSizeMax), lost: lost}
 	if err := walkTree(ctx, root, paths, t.add); err != nil {
 		return err
 	}
@@ -35,6 +41,7 @@ type treeExport struct {
 	archive *archiveWriter
 	links   map[uint64]string // the first path of each inode with several
 	buffer  []byte
+	lost    blocks.Set
 }
 
 func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *unix.Stat_t) error {
@@ -45,6 +52,9 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		size, err := unix.Readlinkat(fd(parent), filepath.Base(path), t.buffer)
 		if err != nil {
 			return os.NewSyscallError("readlink", err)
+		}
+		if size == 0 { // its block has been replaced with zeros
+			return t.omitDamaged(e)
 		}
 		e.Link = t.buffer[:size]
 	}
@@ -58,6 +68,14 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		return err
 	}
 	defer file.Close()
+
+	damaged, err := blocksOf(file, t.lost)
+	if err != nil {
+		return err
+	}
+	if len(damaged) > 0 {
+		return t.omitDamaged(e)
+	}
 
 	e.Xattrs, err = readXattrs(file, t.buffer)
 	if err != nil {
@@ -87,6 +105,15 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		}
 		return nil
 	})
+}
+
+func (t *treeExport) omitDamaged(e *volumepb.Entry) error {
+	t.archive.omitted.note(omittedDamaged, e)
+	t.archive.omitted.damaged.add(string(e.Path))
+	if kind(e) == unix.S_IFDIR {
+		return filepath.SkipDir
+	}
+	return nil
 }
 
 // addDirectory omits a directory at the last level that a path may have, and with it all its contents.

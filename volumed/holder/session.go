@@ -37,6 +37,8 @@ type Snapshot struct {
 	Round int64 `json:",omitzero"`
 	// Until is the last time at which the volume is known to have equalled the snapshot.
 	Until time.Time `json:",omitzero"`
+	// Serial is its place in the Lineage.
+	Serial uint64 `json:",omitzero"`
 	// Bytes and Files describe the contents of the file system.
 	Bytes, Files uint64
 	// UnusedMount is only for Take. It is the ID of the mount if no file can have changed since that mount began, and otherwise 0.
@@ -53,6 +55,7 @@ type Snapshot struct {
 // Listing describes the undo log of a volume.
 type Listing struct {
 	Snapshots []Snapshot // oldest first
+	Lineage   *Lineage   // nil unless this host has mounted the volume
 	// IsOwner is set if this host can change the volume. The other fields are known only then.
 	IsOwner bool
 	// IsIncomplete is set if a rollback or an import has begun and not finished.
@@ -66,6 +69,12 @@ type Listing struct {
 	// Collections counts the complete runs of the collector since blockd began to serve the mount, and Moved the bytes that the
 	// collector has copied.
 	Collections, Moved int64
+}
+
+// Lineage has the fields of a volumepb.Lineage.
+type Lineage struct {
+	Start, Last uint64
+	Marks       []uint16
 }
 
 // Find returns the snapshot with an ID.
@@ -101,23 +110,28 @@ type Method string
 
 // Methods.
 const (
-	MethodList        Method = "list"
-	MethodTake        Method = "take"
-	MethodKeep        Method = "keep"
-	MethodDelete      Method = "delete"
-	MethodOpen        Method = "open"
-	MethodRead        Method = "read"
-	MethodShare       Method = "share"
-	MethodChanges     Method = "changes"
-	MethodVerify      Method = "verify"
-	MethodWaive       Method = "waive"
-	MethodRollBack    Method = "roll back"
-	MethodReset       Method = "reset"
-	MethodBeginImport Method = "import"
-	MethodWrite       Method = "write"
-	MethodZero        Method = "zero"
-	MethodCommit      Method = "commit"
-	MethodAbandon     Method = "abandon"
+	MethodList         Method = "list"
+	MethodTake         Method = "take"
+	MethodKeep         Method = "keep"
+	MethodDelete       Method = "delete"
+	MethodOpen         Method = "open"
+	MethodRead         Method = "read"
+	MethodShare        Method = "share"
+	MethodChanges      Method = "changes"
+	MethodVerify       Method = "verify"
+	MethodWaive        Method = "waive"
+	MethodRollBack     Method = "roll back"
+	MethodReset        Method = "reset"
+	MethodBeginImport  Method = "import"
+	MethodWrite        Method = "write"
+	MethodZero         Method = "zero"
+	MethodCommit       Method = "commit"
+	MethodAbandon      Method = "abandon"
+	MethodRestart      Method = "restart lineage"
+	MethodBeginSalvage Method = "salvage"
+	MethodLost         Method = "lost"
+	MethodEndSalvage   Method = "end salvage"
+	MethodAdopt        Method = "adopt"
 )
 
 // Call is a message to blockd. Its fields are the arguments of a method of Session.
@@ -308,7 +322,8 @@ func (s *Session) Open(id uint64) (Image, error) {
 	return Image{Snapshot: result.Snapshot, Size: result.Size, Used: result.Ranges}, err
 }
 
-// ReadAt reads whole sectors of the opened image. Without one, it reads the device during an import.
+// ReadAt reads whole sectors of the opened image. Without one, it reads the device during an import. It fails with
+// ErrLostBlocks if no replica has one of the sectors.
 func (s *Session) ReadAt(p []byte, offset int64) (n int, err error) {
 	for piece := range slices.Chunk(p, ExtentSize) {
 		call := Call{Method: MethodRead, Range: Range{offset + int64(n), int64(len(piece))}}
@@ -394,5 +409,36 @@ func (s *Session) Commit(result *Snapshot) error {
 // Abandon rolls back the writes since BeginImport. The device must be detached.
 func (s *Session) Abandon() error {
 	_, err := s.call(Call{Method: MethodAbandon})
+	return err
+}
+
+// RestartLineage records that the volume has been restored from a backup.
+func (s *Session) RestartLineage() error {
+	_, err := s.call(Call{Method: MethodRestart})
+	return err
+}
+
+// BeginSalvage makes a detached device return the stored bytes of its lost sectors instead of errors, as a disk without checksums
+// would. That applies to no view or snapshot. The caller must call EndSalvage before it lets a workload use the mount.
+func (s *Session) BeginSalvage() error {
+	_, err := s.call(Call{Method: MethodBeginSalvage})
+	return err
+}
+
+// EndSalvage makes the reads of lost sectors fail again.
+func (s *Session) EndSalvage() error {
+	_, err := s.call(Call{Method: MethodEndSalvage})
+	return err
+}
+
+// Lost returns the blocks of the present data in which lost sectors have been found.
+func (s *Session) Lost() (Changes, error) {
+	result, err := s.call(Call{Method: MethodLost})
+	return result.Changes, err
+}
+
+// Adopt gives the stored bytes in a range of a detached device valid checksums.
+func (s *Session) Adopt(r Range) error {
+	_, err := s.call(Call{Method: MethodAdopt, Range: r})
 	return err
 }

@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/holder"
 )
 
@@ -17,6 +18,7 @@ const rangesPerReply = 16384
 
 // diskServer lets a backup unit read the blocks of one snapshot, or of the present data.
 type diskServer struct {
+	group   *group
 	conn    *volumepb.Conn
 	session *holder.Session
 	image   holder.Image
@@ -50,7 +52,7 @@ func (g *group) serveDisk(conn *volumepb.Conn, q *volumepb.Request) error {
 			return err
 		}
 
-		s := &diskServer{conn: conn, session: session, image: image, buffer: make([]byte, blocks.SegmentSize)}
+		s := &diskServer{group: g, conn: conn, session: session, image: image, buffer: make([]byte, blocks.SegmentSize)}
 		return s.run()
 	})
 }
@@ -73,6 +75,8 @@ func (s *diskServer) answer(q *volumepb.Request) (found bool, err error) {
 	switch q.Operation {
 	case volumepb.Operation_OPERATION_DISK_READ, volumepb.Operation_OPERATION_DISK_HASH:
 		return true, s.sendData(blocks.Pairs(q.Ranges), q.Operation == volumepb.Operation_OPERATION_DISK_HASH)
+	case volumepb.Operation_OPERATION_DISK_FILES:
+		return true, s.sendFiles(blocks.Pairs(q.Ranges))
 	case volumepb.Operation_OPERATION_DISK_KEEP:
 		return true, s.session.Keep(q.Destination, id, base)
 	case volumepb.Operation_OPERATION_DISK_CHANGES:
@@ -109,15 +113,16 @@ func (s *diskServer) sendRanges(ranges iter.Seq[holder.Range]) error {
 	return s.conn.Send(reply)
 }
 
-// sendData sends the content of each range, or only its hash.
+// sendData sends the content of each range, or only its hash, and then the blocks among them that are lost.
 func (s *diskServer) sendData(ranges []blocks.Range, isHashed bool) error {
+	lost := blocks.Set{}
 	for _, r := range ranges {
 		if !r.Fits(blocks.ImageMax) || r.Length > blocks.SegmentSize {
 			return errors.New("invalid range")
 		}
 
 		data := s.buffer[:r.Length]
-		if _, err := (zeroPadded{s.session, s.image.Size}).ReadAt(data, r.Offset); err != nil {
+		if err := readAroundLoss(zeroPadded{s.session, s.image.Size}, data, r.Offset, lost); err != nil {
 			return fmt.Errorf("read the snapshot at byte %d: %w", r.Offset, err)
 		}
 		if isHashed {
@@ -129,5 +134,31 @@ func (s *diskServer) sendData(ranges []blocks.Range, isHashed bool) error {
 			return fmt.Errorf("send the blocks: %w", err)
 		}
 	}
-	return nil
+
+	if len(lost) == 0 {
+		return nil
+	}
+	return s.conn.Send(&volumepb.Reply{Ranges: blocks.Flatten(slices.Collect(lost.Runs()))})
+}
+
+// sendFiles names the files that use some lost blocks.
+func (s *diskServer) sendFiles(ranges []blocks.Range) error {
+	lost := blocks.Set{}
+	var end int64
+	for _, r := range ranges {
+		if !r.Fits(s.image.Size) || r.Offset < end {
+			return errors.New("invalid range")
+		}
+		lost.Add(r)
+		end = r.End()
+	}
+
+	return s.group.mountWithout(s.session, lost, func(root string) error {
+		loss := filesnapshot.FindLoss(s.group.ctx, root, lost)
+		reply := &volumepb.Reply{Total: uint64(loss.Count)}
+		for _, path := range loss.Paths {
+			reply.Files = append(reply.Files, &volumepb.File{Path: []byte(path)})
+		}
+		return s.conn.Send(reply)
+	})
 }

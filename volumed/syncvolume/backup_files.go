@@ -28,7 +28,8 @@ func (g *group) serveBackupFiles(ctx context.Context, conn *volumepb.Conn, backu
 			return backup.ServeFiles(ctx, conn)
 		}
 
-		covered, err := backup.ReadDisk(ctx, receiverFor(view, nil))
+		lost := blocks.Set{}
+		covered, err := backup.ReadDisk(ctx, receiverFor(view, lost))
 		if err != nil {
 			return err
 		}
@@ -42,7 +43,9 @@ func (g *group) serveBackupFiles(ctx context.Context, conn *volumepb.Conn, backu
 		}
 
 		request := holder.Request{Action: holder.View, Group: g.name, Snapshot: id, MustCheck: true}
-		return g.driver.borrowView(ctx, request, func(root string, _ holder.Grant) error { return archive.ServeTree(ctx, conn, q, root) })
+		return g.driver.borrowView(ctx, request, func(root string, _ holder.Grant) error {
+			return archive.ServeTree(ctx, conn, q, root, lost)
+		})
 	})
 }
 

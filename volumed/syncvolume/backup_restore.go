@@ -256,10 +256,15 @@ func (g *group) restoreDisk(ctx context.Context, backup archive.Download) error 
 	if !volume.IsTemporary(err) {
 		g.dropPrepared()
 	}
-	if err == nil {
-		g.replica.Note("restored a backup of snapshot %.6x", q.Content)
+	if err != nil {
+		return err
 	}
-	return err
+
+	g.replica.Note("restored a backup of snapshot %.6x", q.Content)
+	if err := g.withSession(g.ctx, (*holder.Session).RestartLineage); err != nil {
+		slog.Warn("cannot record the restore, so an alarm about a newer backup would stay", "volume", g.name, "error", err)
+	}
+	return nil
 }
 
 // checkEmpty guards a queued restore, which begins long after its command has checked that the project is stopped. Another owner
@@ -303,15 +308,24 @@ func (g *group) applyStaged(ctx context.Context, device *holder.Session) error {
 			return fmt.Errorf("list the blocks changed since the comparison: %w", err)
 		}
 
-		changed := blocks.Set{}
-		for r := range changes.Ranges() {
-			if !blocks.Range(r).Fits(blocks.ImageMax) {
-				return errInvalidRange
-			}
-			changed.Add(blocks.Range(r))
+		changed, err := setOf(changes)
+		if err != nil {
+			return err
 		}
 		return g.prepared.apply(countingDevice{device, g.replica}, zeroPadded{s, image.Size}, changed)
 	})
+}
+
+// setOf validates blocks that blockd has listed.
+func setOf(listed holder.Changes) (blocks.Set, error) {
+	set := blocks.Set{}
+	for r := range listed.Ranges() {
+		if !blocks.Range(r).Fits(blocks.ImageMax) {
+			return nil, errInvalidRange
+		}
+		set.Add(blocks.Range(r))
+	}
+	return set, nil
 }
 
 // countingDevice reports its writes as the progress of a replica.

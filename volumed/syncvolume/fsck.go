@@ -3,9 +3,12 @@ package syncvolume
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 
+	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/holder"
 	"colloid.net/volumed/volume"
 )
@@ -46,7 +49,7 @@ func (g *group) repair(ctx context.Context, q *volumepb.Request, result *volumep
 	defer d.close()
 
 	// Without a snapshot, an interrupted repair is simply repeated.
-	repair := func() error { return d.e2fsck(holder.Repair, result) }
+	repair := func() error { return d.salvage(result) }
 	if q.NoUndo {
 		err = repair()
 	} else {
@@ -59,6 +62,71 @@ func (g *group) repair(ctx context.Context, q *volumepb.Request, result *volumep
 	g.replica.Note("ran e2fsck to repair the file system")
 	d.reopen()
 	return nil
+}
+
+// salvage is like a repair by e2fsck, which also gets the stored bytes of lost sectors.
+func (d *device) salvage(result *volumepb.Reply) error {
+	if err := d.call((*holder.Session).BeginSalvage); err != nil {
+		return err
+	}
+
+	err := d.e2fsck(holder.Repair, result)
+	if err == nil && result.Clean {
+		err = d.adoptMetadata()
+	}
+
+	if endErr := d.call((*holder.Session).EndSalvage); endErr != nil {
+		d.close() // no workload may use this mount
+		return endErr
+	}
+	return err
+}
+
+// adoptMetadata cures the lost blocks that no file uses. Either e2fsck has just verified them, or their content does not matter, as
+// in an empty journal. ext4 neither discards such blocks nor need ever overwrite them. A file's lost blocks stay unreadable.
+func (d *device) adoptMetadata() error {
+	var lost blocks.Set
+	err := d.call(func(s *holder.Session) error {
+		found, err := s.Lost()
+		if err == nil {
+			lost, err = setOf(found)
+		}
+		return err
+	})
+	if err != nil || len(lost) == 0 {
+		return err
+	}
+
+	var loss filesnapshot.Loss
+	err = d.attach(func(root string) error {
+		loss = filesnapshot.FindLoss(d.group.ctx, root, lost)
+		return nil
+	})
+	if err == nil {
+		err = d.ask(holder.Detach, nil)
+	}
+	if err != nil {
+		return fmt.Errorf("look for the files with lost sectors: %w", err)
+	}
+
+	if loss.Count > 0 {
+		d.group.replica.NoteProblem("lost sectors remain in " + loss.Files())
+	}
+	if loss.IsPartial {
+		d.group.replica.NoteProblem("lost sectors remain, and some files could not be examined")
+		return nil
+	}
+
+	return d.call(func(s *holder.Session) error {
+		for run := range lost.Runs() {
+			for _, unused := range run.Where(loss.Blocks.Lacks) {
+				if err := s.Adopt(holder.Range(unused)); err != nil {
+					return fmt.Errorf("rewrite the lost sectors at byte %d: %w", unused.Offset, err)
+				}
+			}
+		}
+		return nil
+	})
 }
 
 // checkComplete fails if the device has the remains of a restore, which must not pass for a file system with a few errors.

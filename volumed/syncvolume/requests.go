@@ -2,6 +2,7 @@ package syncvolume
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"colloid.net/ipc/volumepb"
@@ -19,7 +20,7 @@ func (d *Driver) Serve(conn *volumepb.Conn, q *volumepb.Request, _ func(release 
 	switch {
 	case q.Operation == volumepb.Operation_OPERATION_LIST:
 		return d.listVolumes(q.Group)
-	case volume.ReadsFiles(q) && q.Transfer == "":
+	case volume.ReadsFiles(q) && q.Transfer == "" && !q.AcceptDamage:
 		return d.serveFiles(conn, q)
 	}
 
@@ -31,9 +32,12 @@ func (d *Driver) Serve(conn *volumepb.Conn, q *volumepb.Request, _ func(release 
 	if q.Operation == volumepb.Operation_OPERATION_DISK {
 		return nil, g.serveDisk(conn, q)
 	}
+	if volume.ReadsFiles(q) && q.Transfer == "" {
+		return g.serveIntactFiles(conn, q)
+	}
 
 	reply, err := g.serve(conn, q)
-	if err == nil {
+	if err == nil || (reply != nil && errors.Is(err, holder.ErrNoSpace)) { // a backup goes on without its snapshot
 		g.addSnapshots(reply)
 	}
 	return reply, err
@@ -90,7 +94,7 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 
 // serveFiles answers OPERATION_EXPORT and OPERATION_FILES.
 func (d *Driver) serveFiles(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
-	read := func(root string) error { return archive.ServeTree(d.host.Context, conn, q, root) }
+	read := func(root string) error { return archive.ServeTree(d.host.Context, conn, q, root, nil) }
 	if q.Operation == volumepb.Operation_OPERATION_EXPORT && len(q.Snapshot) == 0 {
 		return nil, d.withMount(d.host.Context, q.Group, q.Stop, read)
 	}

@@ -28,6 +28,7 @@ func summaryOf(s holder.Snapshot) *volumepb.Summary {
 		Id: id, Content: id, Time: s.Time.UnixNano(), Number: uint64(max(0, s.Time.UnixNano())), Reason: s.Reason,
 		Bytes: s.Bytes, Files: s.Files, Used: true, Untrusted: s.IsUntrusted,
 		Round: s.Round, Until: s.Until.UnixNano(), Protected: s.IsProtected, Frees: s.Frees, Damaged: s.MayLackBlocks,
+		Serial: s.Serial,
 	}
 	if s.Label != "" {
 		summary.Label = &volumepb.Label{Id: s.Label, Release: s.Release, Good: s.IsGood}
@@ -63,6 +64,14 @@ func (g *group) addSnapshots(reply *volumepb.Reply) {
 	reply.Snapshots = summariesOf(listing)
 	reply.Incomplete = listing.IsIncomplete
 	reply.Unlisted = volume.Describe(err)
+	if listing.Lineage == nil {
+		return
+	}
+
+	reply.Lineage = &volumepb.Lineage{Start: listing.Lineage.Start, Last: listing.Lineage.Last}
+	for _, mark := range listing.Lineage.Marks {
+		reply.Lineage.Marks = append(reply.Lineage.Marks, uint32(mark))
+	}
 }
 
 // contents describes the mounted file system of a volume.

@@ -20,6 +20,7 @@ type causation struct {
 // causations is in order of precedence, and has no cycle. It must list no alarm about lost data, damage or trust, because
 // those need attention whatever has caused them.
 var causations = []causation{
+	{api.AlarmCellCopied, areAlwaysRelated, []api.AlarmCode{api.AlarmVolumeDegraded, api.AlarmVolumeOwnerDown, api.AlarmWorkloadUnavailable}},
 	{api.AlarmCellDead, isSeenByOthers, []api.AlarmCode{
 		api.AlarmBackupFailing, api.AlarmCellRestarting, api.AlarmControlMemberDown, api.AlarmEdgeDown, api.AlarmVolumeCannotGrow,
 		api.AlarmVolumeDegraded, api.AlarmVolumeOwnerDown, api.AlarmWorkloadUnavailable,
@@ -42,6 +43,7 @@ var causations = []causation{
 	{api.AlarmRouteFailing, haveSameWorkload, []api.AlarmCode{api.AlarmRouteErrors, api.AlarmRouteUnanswered}},
 }
 
+func areAlwaysRelated(_, _ *api.Alarm) bool { return true }
 func haveSameHost(a, b *api.Alarm) bool     { return a.Host != "" && a.Host == b.Host }
 func haveSameVolume(a, b *api.Alarm) bool   { return a.Volume == b.Volume }
 func haveSameReplica(a, b *api.Alarm) bool  { return haveSameVolume(a, b) && haveSameHost(a, b) }

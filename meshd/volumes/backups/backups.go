@@ -186,8 +186,7 @@ func (c *Controller) publish(report api.BackupHost) {
 
 		for _, name := range names[:min(len(names), volumesMax)] {
 			if workload.ValidVolumeGroup(name) {
-				progress, _ := json.Marshal(report.Volumes[name]) // it was decoded from JSON
-				values[volumePrefix+name] = string(progress)
+				values[volumePrefix+name] = string(encodeProgress(report.Volumes[name]))
 			}
 		}
 	}
@@ -208,10 +207,24 @@ func (c *Controller) publish(report api.BackupHost) {
 
 func encodeHost(h api.BackupHost) []byte {
 	record := api.BackupHost{Destination: truncate(h.Destination, destinationMax), State: h.State, Last: h.Last, Overdue: h.Overdue,
-		EverySeconds: h.EverySeconds, OverdueProjects: truncate(h.OverdueProjects, projectsMax), Requested: h.Requested}
+		EverySeconds: h.EverySeconds, OverdueProjects: truncate(h.OverdueProjects, projectsMax), Requested: h.Requested,
+		Shortened: h.Shortened}
 	value, err := json.Marshal(record)
 	if err != nil || len(value) > wire.ValueMax {
 		return []byte(`{"destination":"unknown","state":"down"}`)
+	}
+	return value
+}
+
+// encodeProgress shortens the names of damaged files until the record fits.
+func encodeProgress(p api.BackupProgress) []byte {
+	const idMax = 16
+	p.Newer = truncate(p.Newer, idMax)
+
+	value, _ := json.Marshal(p) // it was decoded from JSON
+	for size := wire.ValueMax / 2; len(value) > wire.ValueMax && size > 0; size /= 2 {
+		p.Loss = truncate(p.Loss, size) + "..."
+		value, _ = json.Marshal(p)
 	}
 	return value
 }

@@ -3,10 +3,12 @@ package backups
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
@@ -21,6 +23,7 @@ func (c *Controller) Status(status *api.Status) {
 	defer func() { api.MarkClusterWide(status.Alarms[others:]) }()
 
 	var providers []string
+	newest := map[string]api.BackupProgress{} // by volume
 	for _, cell := range slices.Sorted(maps.Keys(c.records)) {
 		h, ok := c.hostOf(cell)
 		if !ok {
@@ -37,6 +40,7 @@ func (c *Controller) Status(status *api.Status) {
 				v.BackupVerified = progress.Verified
 			}
 			if progress.Last.After(v.LastBackup) {
+				newest[v.Name] = progress
 				v.LastBackup = progress.Last
 				v.BackupSeconds = max(h.EverySeconds, limitOf(v))
 			}
@@ -44,6 +48,9 @@ func (c *Controller) Status(status *api.Status) {
 	}
 
 	status.Alarms = append(status.Alarms, damageAlarms(status.Backups)...)
+	for _, v := range status.Volumes {
+		status.Alarms = append(status.Alarms, volumeAlarms(status, v, newest[v.Name])...)
+	}
 	if len(providers) > 0 {
 		status.Protections = append(status.Protections, api.Protection{Name: api.ProtectionBackups, Cells: providers})
 	}
@@ -59,6 +66,34 @@ func (c *Controller) Status(status *api.Status) {
 	if len(overdue) == 0 || len(stale) < len(status.Volumes) {
 		status.Alarms = append(status.Alarms, stale...)
 	}
+}
+
+// volumeAlarms returns the alarms about the newest backup of a volume.
+func volumeAlarms(status *api.Status, v api.VolumeStatus, newest api.BackupProgress) (alarms []api.Alarm) {
+	if newest.Newer != "" {
+		restore := cmdline.Format("colloid volumes restore %s --from %s", v.Name, newest.Newer)
+		user := slices.IndexFunc(status.Workloads, func(w api.WorkloadStatus) bool {
+			return w.Project != "" && slices.Contains(v.Workloads, w.Key)
+		})
+		if user >= 0 {
+			restore = cmdline.Format("colloid restore %s --from %s", status.Workloads[user].Project, newest.Newer)
+		}
+
+		alarm := api.AlarmBackupNewer.Critical(
+			fmt.Sprintf("the volume has gone back in time, and backup %s has newer data, from %s",
+				newest.Newer, newest.NewerTime.UTC().Format(time.RFC3339)),
+			fmt.Sprintf("Get that data back with `%s`, which keeps the current data as a snapshot. "+
+				"To go on with the older data, run `colloid backups now --accept-older`.", restore))
+		alarms = append(alarms, volumes.Alarm(alarm, v.Name, v.Workloads))
+	}
+
+	if newest.Loss != "" {
+		alarm := api.AlarmBackupLacksSectors.Warning("the newest backup has all data except "+newest.Loss,
+			fmt.Sprintf("Replace or delete those files. If no file is named, run `%s`. Then run `colloid backups now`.",
+				cmdline.Format("colloid volumes fsck %s --repair", v.Name)))
+		alarms = append(alarms, volumes.Alarm(alarm, v.Name, v.Workloads))
+	}
+	return alarms
 }
 
 // progressOf returns what a cell reports about the backups of a volume, or the zero value.
@@ -101,6 +136,9 @@ const (
 // advances its LastBackup, so idle volumes raise none. Only intervals that the operator has chosen excuse an old backup.
 func (c *Controller) staleAlarms(status *api.Status) (alarms []api.Alarm) {
 	mostFrequent := slices.MinFunc(status.Backups, func(a, b api.BackupHost) int { return cmp.Compare(a.EverySeconds, b.EverySeconds) })
+	if mostFrequent.Shortened && mostFrequent.State != api.BackupDown {
+		return nil
+	}
 
 	for _, v := range status.Volumes {
 		age := c.host.Wall().Sub(v.LastBackup)

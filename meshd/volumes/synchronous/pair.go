@@ -101,6 +101,9 @@ func (r reporter) describeMinority() (obstacle, hint string) {
 		return obstacle, hint
 	}
 
+	if q.size() == 1 {
+		return "its only replica is unreachable or does not work", r.triage.recoveryHint()
+	}
 	if q.size() == 2 && q.count(r.isUp) == 1 {
 		return "only one of two replicas is reachable and working, and it cannot know whether the other has later writes",
 			r.triage.recoveryHint()

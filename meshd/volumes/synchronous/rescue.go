@@ -141,5 +141,13 @@ func (t triage) failureHint(cell wire.CellID) string {
 	case s.ShortCell != 0: // the owner's writes may be waiting for the disk of another host
 		return t.freeHint(wire.CellID(s.ShortCell)) + "."
 	}
-	return "Fix that problem, or drain the host."
+	return "Fix that problem." + t.drainHint()
+}
+
+// drainHint returns a further sentence of advice if the volume could move to another host, and otherwise "".
+func (t triage) drainHint() string {
+	if t.countAllowing() < 2 && len(t.replicas()) < 2 {
+		return ""
+	}
+	return " Or drain the host."
 }

@@ -231,9 +231,12 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 	if s.LostSectors > 0 {
 		r.raise(api.AlarmVolumeSectorsLost.Critical(
 			fmt.Sprintf("%v has found no intact copy of %d sectors, so reading those sectors fails", cell, s.LostSectors),
-			"Replace the affected files. Or choose a backup in `"+cmdline.Format("colloid backups ls %s", r.name)+"`, and run `"+
-				cmdline.Format("colloid volumes restore %s --from BACKUP", r.name)+
-				"`. A snapshot helps only if it is older than the damaged data.").ForCell(cell))
+			fmt.Sprintf("Run `%s`, which restarts the workloads and names the affected files. Then replace or delete those files. "+
+				"For an earlier version of a file, choose a backup in `%s`, and run `%s`. "+
+				"As a last resort, `%s` replaces all data.",
+				cmdline.Format("colloid volumes fsck %s --repair", r.name), cmdline.Format("colloid backups ls %s", r.name),
+				cmdline.Format("colloid volumes export %s old.tar --from BACKUP --path PATH", r.name),
+				cmdline.Format("colloid volumes restore %s --from BACKUP", r.name))).ForCell(cell))
 	}
 	if s.ChecksumErrors == 0 {
 		return

@@ -152,7 +152,7 @@ func (r reporter) reportSickDisk(cell wire.CellID) {
 	hint := "Check that disk, and the other programs that use it. The workload is not affected while the other replicas are healthy."
 	isOneOfTwo := s.CastingVote.GetProtected()
 	if owner, _ := r.owner(); owner == cell || isOneOfTwo {
-		hint = "Every commit waits for that disk. Check the disk and the other programs that use it, or drain the host."
+		hint = "Every commit waits for that disk. Check the disk and the other programs that use it." + r.triage.drainHint()
 		if isUnusable(s) && r.demand != nil {
 			severity = api.Critical
 		}
@@ -209,8 +209,8 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 	members := r.members()
 	hint := "Wait for the remaining replicas to catch up or be repaired. Their hosts are all up."
 	if wanted == 1 {
-		hint = "No other replica can repair this one. If the alarm stays, restore a backup with `" +
-			cmdline.Format("colloid volumes restore %s --from latest", r.name) + "`."
+		hint = "No other replica can repair this one. Run `" + cmdline.Format("colloid volumes fsck %s --repair", r.name) +
+			"`, which names the damaged files."
 	}
 
 	isDown := func(cell wire.CellID) bool { return !r.alive(cell) }
@@ -222,7 +222,10 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 
 	isStarved := func(m *blockpb.Member) bool { return r.isUp(m) && r.reports[wire.CellID(m.Cell)].Status.Starved }
 	if i := slices.IndexFunc(members, isStarved); i >= 0 {
-		text += fmt.Sprintf("; the disk of %v is full, so a failover that needs its replica would wait", wire.CellID(members[i].Cell))
+		text += fmt.Sprintf("; the disk of %v is full", wire.CellID(members[i].Cell))
+		if len(members) > 1 {
+			text += ", so a failover that needs its replica would wait"
+		}
 		hint = r.triage.freeHint(wire.CellID(members[i].Cell)) + ", or add a host."
 	} else if l := r.leaderReport().GetStatus().GetLaggard(); l != nil {
 		text += "; " + r.describeLaggard(l)

@@ -50,9 +50,14 @@ func (t triage) protectedHint() string {
 	if h.GetLargest() == 0 {
 		return ""
 	}
+
+	remove := cmdline.Format("colloid volumes rm-snapshot %s %s", t.name, snapshotName(h.Largest))
+	if h.LargestMib == 0 {
+		return "Protected snapshots need space for every change, but deleting the largest one with `" + remove + "` frees less than 1 MiB."
+	}
 	return fmt.Sprintf("Protected snapshots keep %d MiB of old data, and need more space for every change. "+
 		"If you can do without the largest snapshot, free %d MiB with `%s`.",
-		h.ProtectedMib, h.LargestMib, cmdline.Format("colloid volumes rm-snapshot %s %s", t.name, snapshotName(h.Largest)))
+		h.ProtectedMib, h.LargestMib, remove)
 }
 
 // reportSnapshots raises the alarms for endangered, lost and damaged snapshots.

@@ -56,6 +56,9 @@ func (r *Replica) Tick() {
 		if r.starved != nil && !r.writing {
 			r.write(r.starved)
 		}
+		if r.retryCheckpoint != nil && !r.checkpointing {
+			r.retryCheckpoint()
+		}
 
 		r.retryCopy()
 		r.askForBound()

@@ -1,8 +1,15 @@
 package replica
 
 import (
+	"errors"
+	"time"
+
 	"colloid.net/volumed/blockd/store"
 )
+
+// checkpointAge limits how long a restart needs a record that has been applied. Damage to such a record stops a replica, and its
+// rescue replays the earlier records over the data that the image already had.
+const checkpointAge = 15 * time.Second
 
 // startSync syncs the log, and then releases the acknowledgements and votes that depend on it.
 func (r *Replica) startSync() {
@@ -75,8 +82,8 @@ func (r *Replica) write(batch *store.Batch) {
 	})
 }
 
-// isCheckpointDue reports whether a checkpoint would free a quarter of the log, save a good part of a copy, or record
-// that a copy has ended, or that damage has appeared or is gone.
+// isCheckpointDue reports whether a checkpoint would free a quarter of the log or an old record, save a good part of a copy,
+// or record that a copy has ended, or that damage has appeared or is gone.
 func (r *Replica) isCheckpointDue() bool {
 	logSize := r.store.Identity().LogSize
 	if r.copy != nil && r.copy.unsaved >= logSize/8 {
@@ -85,17 +92,27 @@ func (r *Replica) isCheckpointDue() bool {
 	if r.store.MixedUntil != mixedUnknown && r.store.SavedMixedUntil() == mixedUnknown {
 		return true
 	}
+	if r.unsavedSince != 0 && r.now()-r.unsavedSince >= checkpointAge {
+		return true
+	}
 	return r.store.Reclaimable() >= logSize/4 || r.store.Health != r.store.SavedHealth()
 }
 
 // startCheckpoint begins a checkpoint if one is due, or if a copy is waiting for one.
 func (r *Replica) startCheckpoint() {
+	if r.checkpointing || r.retryCheckpoint != nil {
+		return
+	}
+	if r.unsavedSince == 0 && r.store.Reclaimable() > 0 {
+		r.unsavedSince = r.now()
+	}
+
 	waiting := r.copy
 	if waiting != nil && !waiting.needsCheckpoint() {
 		waiting = nil
 	}
 
-	if r.checkpointing || (waiting == nil && !r.isCheckpointDue()) {
+	if waiting == nil && !r.isCheckpointDue() {
 		return
 	}
 	if r.copy != nil {
@@ -104,19 +121,31 @@ func (r *Replica) startCheckpoint() {
 
 	r.checkpointing = true
 	r.checkpointBegan = r.now()
+	r.unsavedSince = 0
 	checkpoint := r.store.BeginCheckpoint()
 	r.store.AfterWrites(func() { r.runCheckpoint(checkpoint, waiting) })
 }
 
-// runCheckpoint completes a checkpoint, and then continues the copy that waits for it, if any.
+// runCheckpoint completes a checkpoint, and then continues the copy that waits for it, if any. If the disk has no
+// space for the table of extents, each tick tries again.
 func (r *Replica) runCheckpoint(checkpoint *store.Checkpoint, waiting *imageCopy) {
 	r.config.Background(checkpoint.Run, func(err error) {
 		r.run(func() error {
+			if store.IsFull(err) && !errors.Is(err, store.ErrSync) {
+				r.checkpointing = false
+				r.retryCheckpoint = func() {
+					r.checkpointing = true
+					r.checkpointBegan = r.now()
+					r.runCheckpoint(checkpoint, waiting)
+				}
+				return nil
+			}
 			if err != nil {
 				return err
 			}
 
 			r.checkpointing = false
+			r.retryCheckpoint = nil
 			r.store.FinishCheckpoint(checkpoint)
 			if waiting != nil && waiting == r.copy { // the copy may have been cancelled or replaced meanwhile
 				return r.continueCopy()

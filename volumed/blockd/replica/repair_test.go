@@ -356,7 +356,7 @@ func TestAViewGetsItsOwnVersionOrFails(t *testing.T) {
 			err = r.FinishViewRead(view, reading)
 			return err != ErrRepairing
 		})
-		if err != want || view.Err() != want || (err == nil && !bytes.Equal(found, extentOf("precious"))) {
+		if err != want || view.Err() != nil || (err == nil && !bytes.Equal(found, extentOf("precious"))) {
 			t.Errorf("read %.8q, %v; want the error %v", found, err, want)
 		}
 	}

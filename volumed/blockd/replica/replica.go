@@ -80,6 +80,8 @@ type Replica struct {
 	syncing, writing, checkpointing        bool
 	syncBegan, writeBegan, checkpointBegan time.Duration
 	starved                                *store.Batch  // the batch that has found the disk full, until it has succeeded
+	retryCheckpoint                        func()        // continues the checkpoint that has found the disk full; nil once that has succeeded
+	unsavedSince                           time.Duration // when a record was first applied that no checkpoint covers, or 0
 	unsynced                               bool          // the log has records that no sync in progress covers
 	responses                              []*pb.Message // wait for the next sync
 
@@ -459,7 +461,7 @@ func (r *Replica) ChangeView(change func() error) error {
 }
 
 // FinishViewRead completes a read from a view. After ErrWait or ErrRepairing, the caller begins it again. Any other error
-// ends the view.
+// but ErrLost ends the view.
 func (r *Replica) FinishViewRead(view *store.View, reading *store.Reading) error {
 	err := reading.Finish()
 	if err == store.ErrMoved {
@@ -476,8 +478,7 @@ func (r *Replica) FinishViewRead(view *store.View, reading *store.Reading) error
 		return ErrRepairing
 	}
 
-	view.Fail(ErrLost)
-	return view.Err()
+	return ErrLost
 }
 
 // Prefetch hints that a range of the device will soon be read. It may run concurrently with the replica, and may wait for the disk.

@@ -61,7 +61,8 @@ func (rest *Rest) IsPossible() bool {
 // hasLocalWork reports whether the replica is busy with its files.
 func (r *Replica) hasLocalWork() bool {
 	_, last := r.store.Bounds()
-	isSyncing := r.syncing || r.unsynced || r.checkpointing
+	hasCheckpoint := r.checkpointing || r.retryCheckpoint != nil
+	isSyncing := r.syncing || r.unsynced || hasCheckpoint
 	isWriting := r.writing || r.store.Backlog() > 0 || r.starved != nil
 	isBusy := isSyncing || isWriting
 	isBehind := r.store.State.Index < max(last, r.store.MixedUntil) || r.copy != nil

@@ -110,8 +110,12 @@ func (s *Space) now() time.Duration { return s.replica.now() }
 // Allocated returns the bytes of disk space that the image needs.
 func (s *Space) Allocated() int64 { return s.replica.store.Allocated() }
 
-// IsStarved reports whether the replica waits for disk space.
-func (s *Space) IsStarved() bool { return s.replica.starved != nil }
+// IsStarved reports whether the replica waits for disk space, for its image or for a checkpoint that its log will soon need.
+func (s *Space) IsStarved() bool {
+	r := s.replica
+	needsCheckpoint := r.retryCheckpoint != nil && r.store.Free() < r.store.Identity().LogSize/2
+	return r.starved != nil || needsCheckpoint
+}
 
 // Receive takes the place of Replica.Receive.
 func (s *Space) Receive(m *Message) {

@@ -337,7 +337,11 @@ func (c *checkpoint) write(file File) error {
 
 func (c *checkpoint) writeNextSlot(file File) error {
 	c.Number++
-	return c.writeSlot(file)
+	err := c.writeSlot(file)
+	if err != nil {
+		c.Number-- // the slot may be torn, so another attempt must leave the other one alone
+	}
+	return err
 }
 
 func (c *checkpoint) writeSlot(file File) error {
@@ -415,8 +419,8 @@ func (s *Store) BeginCheckpoint() *Checkpoint {
 	return &Checkpoint{files: s.files, content: c, pages: s.extents.takeDirty()}
 }
 
-// Run syncs the image and then writes the checkpoint. It may run concurrently with the store's methods. After an
-// error the store must be opened again.
+// Run syncs the image and then writes the checkpoint. It may run concurrently with the store's methods. It can be
+// repeated after a write has found the disk full. After any other error, the store must be opened again.
 func (c *Checkpoint) Run() error {
 	// The image comes first, because replay does not create the checksums of an extent that the table shows as written.
 	if err := errors.Join(syncFile(c.files.Image), syncFile(c.files.Checksums)); err != nil {

@@ -26,6 +26,7 @@ type root struct {
 	Intent    Intent  `json:",omitzero"`
 	Loss      Loss    `json:",omitzero"`
 	Baseline  int64   `json:",omitzero"`
+	Lineage   Lineage `json:",omitzero"`
 
 	Owed *Snapshot `json:",omitzero"` // see State
 }

@@ -1,8 +1,6 @@
 package undo
 
-import (
-	"slices"
-)
+import "slices"
 
 const (
 	locationSize = 4 // in bytes

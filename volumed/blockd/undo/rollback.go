@@ -95,13 +95,13 @@ func (l *Log) visitChanges(id uint64, visit func(part Range, content []byte) err
 
 // fillAroundLosses is like fill for whole blocks, but zeroes and counts those that are lost for good.
 func (r *Reader) fillAroundLosses(p []byte, part Range) (lost int64, err error) {
-	if err := r.fill(p, part); !isLoss(err) {
+	if err := r.fill(p, part); !IsLoss(err) {
 		return 0, err
 	}
 
 	for _, block := range part.split(r.log.layout.BlockSize) {
 		content := block.in(p, part.Offset)
-		if err := r.fill(content, block); isLoss(err) {
+		if err := r.fill(content, block); IsLoss(err) {
 			clear(content)
 			lost++
 		} else if err != nil {
@@ -111,7 +111,8 @@ func (r *Reader) fillAroundLosses(p []byte, part Range) (lost int64, err error) 
 	return lost, nil
 }
 
-func isLoss(err error) bool {
+// IsLoss reports whether a read has failed because no replica has the data.
+func IsLoss(err error) bool {
 	damage, isDamaged := errors.AsType[*DamageError](err)
 	return errors.Is(err, ErrLostBlock) || (isDamaged && damage.IsPermanent)
 }

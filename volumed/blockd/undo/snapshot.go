@@ -33,8 +33,9 @@ type Snapshot struct {
 
 	// The Log sets the other fields.
 
-	Size  int64 // of the data, in bytes
-	Until int64 `json:",omitzero"` // see Log.Confirm
+	Serial uint64 `json:",omitzero"` // see Lineage
+	Size   int64  // of the data, in bytes
+	Until  int64  `json:",omitzero"` // see Log.Confirm
 	// IsUntrusted is set if records may be missing, after a rescue or damage to the history. The snapshot can still be read, but
 	// may then return newer data without any error.
 	IsUntrusted bool `json:",omitzero"`
@@ -62,6 +63,7 @@ type State struct {
 	Snapshots []Snapshot // oldest first
 	Intent    Intent
 	Loss      Loss
+	Lineage   Lineage
 	// Baseline is only stored; see holder.Report.
 	Baseline int64
 	// Owed describes the snapshot that is to be taken of the result of a rollback or an import. The next snapshot resets it to nil.
@@ -79,7 +81,10 @@ type Loss struct {
 // State never waits for the device. The result is durable only after the device's next flush.
 func (l *Log) State() State {
 	current := l.currentRoot()
-	state := State{Intent: current.Intent, Loss: current.Loss, Baseline: current.Baseline, Owed: current.Owed, Epoch: current.Epoch}
+	state := State{
+		Intent: current.Intent, Loss: current.Loss, Lineage: current.Lineage, Baseline: current.Baseline, Owed: current.Owed,
+		Epoch: current.Epoch,
+	}
 	for _, e := range current.Snapshots {
 		state.Snapshots = append(state.Snapshots, e.describe())
 	}
@@ -120,6 +125,9 @@ func (l *Log) addSnapshot(next *root, s Snapshot) (err error) {
 	if err := l.copyUsed(l.layout.slot(slot)); err != nil {
 		return err
 	}
+
+	next.Lineage = next.Lineage.with(s.ID, l.layout)
+	s.Serial = next.Lineage.Last
 
 	next.Epoch++
 	next.Snapshots = append(next.Snapshots, entry{Snapshot: s, Epoch: next.Epoch, Slot: slot, used: l.used.clone()})
