@@ -111,7 +111,12 @@ func TestALoneHostKeepsItsSnapshotsOnAFullDisk(t *testing.T) {
 
 	// Both snapshots are still there, and can be deleted although the disk is full.
 	for range 2 {
-		advice := adviceIn(t, l.awaitAlarm(h, "rm-snapshot"), "rm-snapshot")
+		status := l.awaitAlarm(h, "rm-snapshot")
+		if strings.Contains(status, "takes no writes") {
+			t.Error("a write that the disk has refused will hold up the log")
+		}
+
+		advice := adviceIn(t, status, "rm-snapshot")
 		l.shell(advice, "deleted")
 		l.awaitOn(h, "! colloid status 2>&1 | grep '"+advice+"'")
 	}

@@ -69,6 +69,7 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 	space.Room -= space.Room / 128 // for the checksums
 	space.Margin = diskbudget.History.Of(disk.Total) / 2
 	space.Credit = max(0, own.Room(diskbudget.Writes))
+	space.LosesFreedSpace = !canFree
 	if canFree {
 		space.Credit += max(0, kept-cushionStart(disk)) * 7 / 8
 	}

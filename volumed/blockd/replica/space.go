@@ -51,6 +51,8 @@ type DiskSpace struct {
 	Rivals int
 	// Reserve is the largest loan.
 	Reserve int64
+	// LosesFreedSpace is set if the replica could not allocate again what it frees.
+	LosesFreedSpace bool
 }
 
 // SpaceRequest asks a member for a SpaceOffer.
@@ -171,6 +173,9 @@ func (s *Space) offerFor(disk DiskSpace, occupied int64) SpaceOffer {
 
 	if disk.HasLargerHistory {
 		offer.Crowded = offer.Critical
+	}
+	if disk.LosesFreedSpace && s.asker == s.replica.id {
+		offer.Limit = 0 // or each discard would admit a write that starves the leader
 	}
 	if s.IsStarved() {
 		offer.Limit = starvedLimit
