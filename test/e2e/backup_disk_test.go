@@ -180,6 +180,7 @@ func TestAVolumeOnAFullDiskIsBackedUp(t *testing.T) {
 	for _, cell := range f.Cells {
 		f.must(shellIn(cell.Directory, "rm blockd/groups/.filler"))
 	}
+	f.expectServed(2) // the volume may have moved to the disk that was filled last
 	f.countTo(3)
 	f.backup(0, "volume", "restore", "db", "--from", id, "--yes")
 	f.expectServed(2)
