@@ -8,7 +8,7 @@ import (
 func TestInvalidPolicies(t *testing.T) {
 	for _, text := range []string{
 		"range", "range 0.0.0.0/0", "range 127.0.0.0/8", "range 10.0.0.1/16", "range 10.0.0.0/24", "range fd00::/48",
-		"range 10.0.0.0/16 fd00::/64", "tunnel gre", "tunnel none; tunnel none", "mtu 576", "mtu 1400 {}", "typo",
+		"range 10.0.0.0/16 fd00::/64", "tunnel vxlan", "tunnel none; tunnel none", "mtu 576", "mtu 1400 {}", "typo",
 	} {
 		if _, err := Parse("p", []byte(text)); err == nil || !strings.HasPrefix(err.Error(), "p:1:") {
 			t.Errorf("%q: got %v, want an error with its position", text, err)

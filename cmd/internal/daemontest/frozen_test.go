@@ -1,6 +1,7 @@
 package daemontest
 
 import (
+	"bytes"
 	"fmt"
 	"net"
 	"os"
@@ -137,12 +138,27 @@ func (m *meshd) call(command proto.Message) {
 	})
 }
 
+func networkWith(peers ...*bpfpb.Peer) *bpfpb.Command {
+	data, _ := proto.Marshal(&bpfpb.Network{Address: "192.0.2.1", Port: meshPort, Subnet: 10<<24 | 64<<16 | 1<<8, Peers: peers})
+	return &bpfpb.Command{Body: &bpfpb.Command_Network{Network: &bpfpb.Chunk{Data: data, Last: true}}}
+}
+
+// startTunnel waits until bpfd has its tunnel. On a kernel without WireGuard, that needs a socket in the state directory.
+func (m *meshd) startTunnel(directory string) {
+	m.call(networkWith())
+	testenv.Eventually(m.t, "the saved network", func() bool {
+		saved, _ := os.ReadFile(filepath.Join(directory, "network"))
+		return len(saved) > 0
+	})
+	m.call(nil)
+}
+
 // Package runnerd has the same test for runnerd, with real instances.
 func TestHelpersAnswerWhileTheirDiskIsFrozen(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 
-	network, _ := proto.Marshal(&bpfpb.Network{Address: "192.0.2.1", Port: meshPort, Subnet: 10<<24 | 64<<16 | 1<<8})
+	peer := &bpfpb.Peer{Subnet: 10<<24 | 64<<16 | 2<<8, PublicKey: bytes.Repeat([]byte{1}, 32)}
 	group := &volumepb.Desired{Group: "db-0", Role: volumepb.Role_ROLE_HOLD, State: []byte("vote")}
 	history := &volumepb.History{Group: "db-1", Role: volumepb.Role_ROLE_FOLLOW}
 
@@ -154,9 +170,7 @@ func TestHelpersAnswerWhileTheirDiskIsFrozen(t *testing.T) {
 			&gwpb.Command{Lease: &gwpb.Lease{Vips: []*gwpb.VIP{{Address: "10.9.0.1", L2: true, Claim: true}}}},
 			&gwpb.Command{Lease: &gwpb.Lease{}},
 		}},
-		{"bpfd", "", "subnet 10.64.1.0/24: allowed", []proto.Message{
-			&bpfpb.Command{Body: &bpfpb.Command_Network{Network: &bpfpb.Chunk{Data: network, Last: true}}},
-		}},
+		{"bpfd", "", "peer 10.64.2.0/24", []proto.Message{networkWith(peer)}},
 		{"volumed", "", "create volume db-0", []proto.Message{
 			&volumepb.Command{Body: &volumepb.Command_Desired{Desired: group}},
 			&volumepb.Command{Body: &volumepb.Command_History{History: history}},
@@ -172,6 +186,9 @@ func TestHelpersAnswerWhileTheirDiskIsFrozen(t *testing.T) {
 			directory := filepath.Join(base, c.name)
 			stop := startOnDisk(t, base, c.name, c.policy, file)
 			connect(t, address).call(nil)
+			if c.name == "bpfd" {
+				connect(t, address).startTunnel(directory)
+			}
 
 			thaw := testenv.Freeze(t, directory)
 			must(t, os.WriteFile(directory+".policy", []byte(c.policy+"\n# edited\n"), 0o644))

@@ -22,6 +22,7 @@ func TestParse(t *testing.T) {
 		"dns_zone a; dns_provider rfc2136 ns key hmac-md5 c2VjcmV0", "dns_provider cloudflare c2VjcmV0", "public_address 192.0.2.1",
 		"listen http :80 proxy_protocol", "trusted_proxies 0.0.0.0/0", "certificate c k", "trusted_proxies workload=",
 		"dns_zone a; dns_provider cloudflare c2VjcmV0", "dns_zone a; dns_provider cloudflare c2VjcmV0 proxied",
+		"dns_zone a; dns_provider route53 key c2VjcmV0",
 	} {
 		if _, err := Parse("policy", []byte(text)); err == nil || strings.Contains(fmt.Sprint(err), "c2VjcmV0") {
 			t.Errorf("%s: got %v", text, err)
