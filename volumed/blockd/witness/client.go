@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"regexp"
@@ -22,6 +23,10 @@ import (
 const (
 	requestTimeout = 4 * time.Second
 	replyMax       = 4096
+	// attemptsMax limits the writes of one operation.
+	attemptsMax = 8
+	// throttleDelay is the least time before a throttled write is repeated. Some stores allow one write a second to each object.
+	throttleDelay = time.Second
 )
 
 // The contents of a ticket's object, besides the ID of its winner.
@@ -40,6 +45,8 @@ const (
 var (
 	errChanged       = errors.New("a conditional write has failed")
 	errUnconditional = errors.New("the store ignores If-Match, so it could let both hosts go on alone")
+	errThrottled     = errors.New("the store has refused too many requests")
+	errBadRequest    = errors.New("status 400")
 	errLocal         = errors.New("the witness runs on this host, and would fail with it")
 )
 
@@ -96,11 +103,32 @@ func (c *Client) Issue(ctx context.Context, number uint64) error {
 // checkCondition verifies that the witness refuses to overwrite an existing object under a wrong condition. A store can lose
 // that ability at any time, as through an upgrade or a new proxy.
 func (c *Client) checkCondition(ctx context.Context, number uint64) error {
-	err := c.put(ctx, number, object{content: retired, tag: wrongTag})
-	if errors.Is(err, errChanged) {
+	for _, tag := range c.spellings(wrongTag) {
+		if err := c.checkRefusal(ctx, number, tag); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkRefusal is checkCondition for one spelling of wrongTag.
+func (c *Client) checkRefusal(ctx context.Context, number uint64, tag string) error {
+	err := c.put(ctx, number, object{content: retired, tag: tag})
+	rejectsSpelling := tag != wrongTag && errors.Is(err, errBadRequest)
+	if errors.Is(err, errChanged) || rejectsSpelling {
 		return nil
 	}
 	return cmp.Or(err, errUnconditional)
+}
+
+// spellings returns the forms of an entity tag that a swap tries in turn. RFC 9110 requires the quotes, but some versions of
+// Ceph match only a tag without them.
+func (c *Client) spellings(tag string) []string {
+	bare := strings.Trim(tag, `"`)
+	if !c.config.isBucket() || bare == "" { // an empty tag would be no condition
+		return []string{tag}
+	}
+	return []string{tag, bare}
 }
 
 // Check succeeds if a ticket is free. Its refusals are those of Claim.
@@ -115,27 +143,47 @@ func (c *Client) Check(ctx context.Context, number uint64) error {
 // Claim gives a free ticket to a replica, and also succeeds if the replica already has it. It returns replica.ErrRefused if the
 // ticket is taken or retired, and replica.ErrMissing if it does not exist. After any other error, the claim may still take effect.
 func (c *Client) Claim(ctx context.Context, number, claimant uint64) error {
+	return c.swap(ctx, number, hex(claimant))
+}
+
+// swap replaces the content of a free ticket.
+func (c *Client) swap(ctx context.Context, number uint64, content string) error {
 	// A swap that fails may have lost to an earlier claim of the same replica, which had timed out. Only another read tells.
-	const attemptsMax = 3
+	var failure error
+	mismatches := 0
 	for range attemptsMax {
 		// The read comes first, because some stores ignore If-Match if the object is missing.
 		found, err := c.get(ctx, number)
 		switch {
 		case err != nil:
 			return err
-		case found.content == hex(claimant):
+		case found.content == content && content != free:
 			return nil
 		case found.content != free:
 			return replica.ErrRefused
 		}
 
-		err = c.put(ctx, number, object{content: hex(claimant), tag: found.tag})
-		if !errors.Is(err, errChanged) {
-			return err
+		tags := c.spellings(found.tag)
+		_, failure = c.request(ctx, http.MethodPut, number, object{content: content, tag: tags[mismatches%len(tags)]})
+		switch {
+		case errors.Is(failure, errChanged):
+			mismatches++
+		case errors.Is(failure, errThrottled):
+			backOff(ctx)
+		default:
+			return failure
 		}
 	}
 
-	return errChanged
+	return failure
+}
+
+// backOff waits after a throttled write. The jitter separates the hosts that have collided.
+func backOff(ctx context.Context) {
+	select {
+	case <-time.After(throttleDelay + rand.N(throttleDelay/2)):
+	case <-ctx.Done():
+	}
 }
 
 // Retire makes all later claims of a ticket fail. It overwrites the object: on a store that ignores If-Match for a missing
@@ -154,7 +202,7 @@ func (c *Client) probe(ctx context.Context) error {
 	if err := c.Issue(ctx, probeNumber); err != nil {
 		return err
 	}
-	return c.Check(ctx, probeNumber)
+	return c.swap(ctx, probeNumber, free)
 }
 
 // object is the content of an object with its entity tag. In a request, the tag is a condition, and may be empty.
@@ -170,8 +218,13 @@ func (c *Client) get(ctx context.Context, number uint64) (object, error) {
 }
 
 func (c *Client) put(ctx context.Context, number uint64, o object) error {
-	_, err := c.request(ctx, http.MethodPut, number, o)
-	return err
+	for attempt := 1; ; attempt++ {
+		_, err := c.request(ctx, http.MethodPut, number, o)
+		if !errors.Is(err, errThrottled) || attempt == attemptsMax {
+			return err
+		}
+		backOff(ctx)
+	}
 }
 
 func (c *Client) request(ctx context.Context, method string, number uint64, o object) (object, error) {
@@ -231,6 +284,10 @@ func readReply(method string, response *http.Response) (object, error) {
 		return object{content: string(body), tag: response.Header.Get("ETag")}, nil
 	case status == http.StatusPreconditionFailed || code == "ConditionalRequestConflict":
 		return object{}, errChanged
+	case status == http.StatusTooManyRequests || code == "SlowDown":
+		return object{}, errThrottled
+	case status == http.StatusBadRequest:
+		return object{}, fmt.Errorf("%s has failed with %w (%s)", method, errBadRequest, code)
 	case status == http.StatusNotFound && method == http.MethodGet:
 		return object{}, replica.ErrMissing
 	case status == http.StatusNotFound && method == http.MethodDelete:

@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -24,11 +25,26 @@ type bucket struct {
 	requests int
 
 	isDown, ignoresConditions bool
-	isRacy                    bool   // it tests a condition some time before it writes
-	beforeSwap                func() // runs once, before a conditional write
+	isRacy                    bool // it tests a condition some time before it writes
+	matches                   func(tag, content string) bool
+	written                   map[string]time.Time // if set, an object takes one write a second
+	beforeSwap                func()               // runs once, before a conditional write
 }
 
-func newBucket() *bucket { return &bucket{objects: map[string]string{}} }
+func newBucket() *bucket {
+	return &bucket{objects: map[string]string{}, matches: func(tag, content string) bool { return tag == strconv.Quote(content) }}
+}
+
+func (b *bucket) isThrottling(path string) bool {
+	if b.written == nil {
+		return false
+	}
+	if time.Since(b.written[path]) < time.Second {
+		return true
+	}
+	b.written[path] = time.Now()
+	return false
+}
 
 func bucketConfig(name string) Config {
 	return Config{URL: "s3:https://s3.test/" + name, AccessKey: "id", SecretKey: "secret-of-" + name}
@@ -59,9 +75,11 @@ func (b *bucket) RoundTrip(r *http.Request) (*http.Response, error) {
 	case r.Method == http.MethodGet && !exists:
 		w.WriteHeader(http.StatusNotFound)
 	case r.Method == http.MethodGet:
-		w.Header().Set("ETag", content)
+		w.Header().Set("ETag", strconv.Quote(content))
 		w.WriteString(content)
-	case exists && tag != "" && tag != content && !b.ignoresConditions:
+	case b.isThrottling(r.URL.Path):
+		w.WriteHeader(http.StatusTooManyRequests)
+	case exists && tag != "" && !b.matches(tag, content) && !b.ignoresConditions:
 		w.WriteHeader(http.StatusPreconditionFailed)
 	default:
 		if b.isRacy {
@@ -156,6 +174,36 @@ func TestATrialFindsAStoreThatIsNotAtomic(t *testing.T) {
 			t.Errorf("the winners are %v, and %v is left", winners, b.objects)
 		}
 	})
+}
+
+func TestStoresWithQuirksWork(t *testing.T) {
+	for name, configure := range map[string]func(*bucket){
+		"only unquoted tags": func(b *bucket) { b.matches = func(tag, content string) bool { return tag == content } },
+		"one write a second": func(b *bucket) { b.written = map[string]time.Time{} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newBucket()
+				configure(b)
+				c := b.connect(bucketConfig("a"))
+				checkTicketLife(t, c)
+				expect(t, c.probe(t.Context()), nil)
+				if winners := runTrial(t, c); slices.Min(winners) != 1 || slices.Max(winners) != 1 {
+					t.Errorf("the winners are %v", winners)
+				}
+			})
+		})
+	}
+}
+
+func TestTheProbeFindsAStoreOnWhichClaimsFail(t *testing.T) {
+	b := newBucket()
+	c := b.connect(bucketConfig("a"))
+	b.matches = func(string, string) bool { return false }
+	expect(t, c.probe(t.Context()), errChanged)
+
+	b.matches = func(tag, content string) bool { return tag == strconv.Quote(content) || tag[0] != '"' }
+	expect(t, c.probe(t.Context()), errUnconditional)
 }
 
 func TestTheStatementOfThePolicy(t *testing.T) {

@@ -226,14 +226,14 @@ func (p *Pool) Run(ctx context.Context, isNamed func(witness uint64) bool) {
 	}
 }
 
-// probe finds out whether the current witness works. One request suffices while nothing has failed, and it stores nothing.
+// probe finds out whether the current witness works. While nothing has failed, it only tests a condition, which stores nothing.
 func (p *Pool) probe(ctx context.Context) error {
 	p.mutex.Lock()
 	m, wasWorking := p.members[p.currentID], p.problem == nil && !p.isSuspect
 	p.isSuspect = false
 	p.mutex.Unlock()
 
-	if m == nil || (wasWorking && m.checkCondition(ctx, probeNumber) == nil) {
+	if m == nil || (wasWorking && m.checkRefusal(ctx, probeNumber, wrongTag) == nil) {
 		return nil
 	}
 	err := m.probe(ctx)
