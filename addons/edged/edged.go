@@ -59,7 +59,7 @@ type daemon struct {
 	file           *policyfile.File[edge.Policy]
 	access         chan proxy.Access
 	trustedProxies atomic.Pointer[trustedProxies]
-	unhealthy      atomic.Bool // the edge is stopping, drained, or lacks a listener
+	unhealthy      atomic.Bool // the edge is stopping, drained, or lacks a listener or the volumes
 
 	records records.Keeper
 	dns     edge.DNS      // from which zones was made
@@ -321,7 +321,8 @@ func servesHost(routes []api.Route, host string) bool {
 // followEdges updates the answer of the health URL, and the records in DNS.
 func (d *daemon) followEdges(ctx context.Context, config api.EdgeConfig) {
 	isDraining := slices.ContainsFunc(config.Edges, func(e api.Edge) bool { return e.Cell == config.Cell && e.Draining })
-	d.unhealthy.Store(isDraining || d.edge.Impaired || ctx.Err() != nil)
+	cannotServe := d.edge.Impaired || config.LacksVolumes
+	d.unhealthy.Store(isDraining || cannotServe || ctx.Err() != nil)
 	if dns := d.file.Policy().DNS; !reflect.DeepEqual(dns, d.dns) {
 		d.dns = dns
 		d.zones = nil

@@ -26,6 +26,9 @@ type peers struct {
 	target *Context
 	chosen *link
 
+	savedOnce sync.Once
+	saved     *peers // see Session.knownPeers
+
 	mutex     sync.Mutex // guards the fields below
 	untried   []ssh.Destination
 	pending   int // logins that have yet to arrive
@@ -193,4 +196,40 @@ func (s *Session) Cluster() string {
 		return ""
 	}
 	return s.link.self.Cluster
+}
+
+// StatusOfPeer returns the status that another host of the context reports, or nil if it does not answer this machine. A host
+// may well do so although the session's own host counts it as dead.
+func (s *Session) StatusOfPeer(cell string) *api.Status {
+	for peer := range s.knownPeers().all(1) {
+		if peer.Cell() != cell {
+			continue
+		}
+		if status, err := peer.Status(false); err == nil {
+			return status
+		}
+	}
+	return nil
+}
+
+// knownPeers is like peers. If --ssh names only one host, it returns the other hosts of the saved context of that cluster.
+func (s *Session) knownPeers() *peers {
+	w := s.peers()
+	if w == nil || len(w.target.Cells) > 1 {
+		return w
+	}
+
+	w.savedOnce.Do(func() {
+		contexts, err := w.app.Contexts()
+		if err != nil {
+			return // --ssh works without them
+		}
+
+		for _, saved := range contexts.All {
+			if saved.Cluster == s.Cluster() {
+				w.saved = newPeers(w.app, &Context{Cells: saved.Cells, Cluster: saved.Cluster}, w.chosen, nil)
+			}
+		}
+	})
+	return w.saved
 }

@@ -5,13 +5,14 @@ import (
 	"io"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/security"
 	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // CellsCommand returns `colloid cells`.
@@ -60,7 +61,7 @@ func printCells(w io.Writer, cells []api.CellInfo) error {
 		state := client.MemberStateOf(&c)
 		switch {
 		case c.Drained:
-			state += " (drained)"
+			state += describeDrain(c)
 		case !c.InPlacement && c.State == "alive":
 			state += " (no new work)"
 		}
@@ -151,4 +152,11 @@ func describeReach(c api.CellInfo) string {
 		return "-"
 	}
 	return output.OrDash(c.Reach)
+}
+
+func describeDrain(c api.CellInfo) string {
+	if c.InPlacement {
+		return " (drained, but works because no other host can)"
+	}
+	return " (drained)"
 }

@@ -29,7 +29,8 @@ func DrainCommand(a *client.App) *cobra.Command {
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
 		Short:             "Move all workloads off a host, for example before maintenance",
 		Long: `Moves all workloads to other hosts, and waits until the host is empty. The host gets no new workloads until you run
-"colloid cells uncordon". CELL is a host name, a cell ID or a unique ID prefix.
+"colloid cells uncordon". CELL is a host name, a cell ID or a unique ID prefix. A drained host still takes work while
+every other host is drained, dead, stopping, full or without runnerd.
 
 A service without volumes stops once its replacement is ready. If every other host already runs a replica of the
 service, it stops without a replacement, as far as max_unavailable allows.

@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
 )
 
@@ -36,9 +37,12 @@ check back on.`,
 	}
 }
 
-// confirmRemoval asks before a cell is removed that is the last to provide a protection.
+// confirmRemoval asks before a cell is removed that is the last to provide a protection, or has a third replica.
 func confirmRemoval(a *client.App, status *api.Status, cell string, yes bool) error {
-	if !client.WarnOfLostProtections(a, status, cell) || yes {
+	losesProtection := client.WarnOfLostProtections(a, status, cell)
+	losesReplica := volumes.WarnOfTwoReplicas(a, status, cell)
+	mustAsk := losesProtection || (losesReplica && a.IsInteractive())
+	if !mustAsk || yes {
 		return nil
 	}
 	return a.Confirm()

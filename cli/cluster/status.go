@@ -77,13 +77,19 @@ type statusView struct {
 // read returns the status, with only the selected workloads and the alarms that concern them.
 func (v statusView) read(s *client.Session) (*api.Status, error) {
 	if len(v.names) == 0 {
-		return s.Status(v.format == client.FormatJSON)
+		status, err := s.Status(v.format == client.FormatJSON)
+		if err == nil {
+			explainSplit(status, s.StatusOfPeer)
+		}
+		return status, err
 	}
 
 	status, err := workloads.StatusOf(s, v.names)
 	if err != nil {
 		return nil, err
 	}
+
+	explainSplit(status, s.StatusOfPeer)
 
 	// Whatever an isolated cell shows may be stale.
 	all := status.Alarms
@@ -286,7 +292,7 @@ func printCluster(w io.Writer, status *api.Status) error {
 
 		state := client.MemberStateOf(&c)
 		if c.Drained {
-			state += " (drained)"
+			state += describeDrain(c)
 		}
 		if c.HeldSeconds > 0 {
 			state += fmt.Sprintf(", flap damping %ds", c.HeldSeconds)

@@ -220,7 +220,7 @@ func (s *service) addLease() {
 
 	s.note("/", "the empty volume %s ensures that a failover never leaves two instances running", name)
 	s.volumes = append(s.volumes, name)
-	s.put("volumes", "volume", name, "/.colloid-lease", "read_only=true")
+	s.put("volumes", "volume", name, workload.LeasePath, "read_only=true")
 }
 
 // reportUndecided asks once for the meaning of all paths that have none.

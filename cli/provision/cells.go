@@ -270,8 +270,7 @@ func (c *change) applyAndAnnounce(ctx context.Context, destinations ...ssh.Desti
 		c.app.Result.Add(client.KindHost, destination.String(), "added")
 	}
 
-	c.reportRedundancy(ctx)
-	return nil
+	return c.reportRedundancy(ctx)
 }
 
 // moveEntry gives the labels and the policy of a host to a machine that has yet to join. If that is at another

@@ -12,6 +12,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/cluster"
+	"colloid.net/cli/exit"
 	"colloid.net/internal/projects"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -111,23 +112,23 @@ const (
 	reportTimeout = 10 * time.Second
 )
 
-// reportRedundancy waits until the volumes have spread to the new hosts, and says what a dead host would cost now. The hosts are
-// members by then, so nothing makes the command fail.
-func (c *change) reportRedundancy(ctx context.Context) {
+// reportRedundancy waits until the volumes have spread to the new hosts, and says what a dead host would cost now. It fails unless
+// it has seen the copies arrive, because a script may go on to remove an old host.
+func (c *change) reportRedundancy(ctx context.Context) error {
 	if c.seed == nil {
-		return
+		return nil
 	}
 
 	status, err := c.awaitCopies(ctx)
 	switch {
 	case errors.Is(err, client.ErrTimeout):
-		c.app.Talk("warning: copying the volumes has made no progress for %v", copyTimeout)
 		client.PrintAlarms(c.app.Errors, status)
+		return exit.Errorf(exit.Failed, "copying the volumes has made no progress for %v\n"+
+			"  The hosts keep trying. Fix the cause, and check the copies with `colloid status`.", copyTimeout)
 	case err != nil:
-		c.app.Talk("stopped waiting for the volumes: %v\n  The hosts go on copying them, and `colloid status` shows the progress.", err)
-		return
+		return exit.Errorf(exit.Failed, "stopped waiting for the volumes: %w\n  Check their copies with `colloid status`.", err)
 	case status.HasAlarm(api.AlarmVolumeUnavailable), status.HasAlarm(api.AlarmCellDead):
-		// A new host does not replace a promotion, and may itself have died during the copy.
+		// A new host does not replace a promotion.
 		client.PrintAlarms(c.app.Errors, status)
 	}
 
@@ -141,6 +142,17 @@ func (c *change) reportRedundancy(ctx context.Context) {
 	for line := range strings.Lines(text.String()) {
 		c.app.Data("%s", strings.TrimSuffix(line, "\n"))
 	}
+	return nil
+}
+
+// checkNewHosts returns an error if a host that the command has added is dead.
+func (c *change) checkNewHosts(status *api.Status) error {
+	for _, entry := range c.file.Hosts {
+		if isAmong(entry, c.named) && cellOf(status, entry.Cell).State == api.MemberDead {
+			return fmt.Errorf("%s has joined, but no longer answers", entry.Destination)
+		}
+	}
+	return nil
 }
 
 // awaitCopies shows the progress of the copies, and returns the last status.
@@ -155,6 +167,9 @@ func (c *change) awaitCopies(ctx context.Context) (status *api.Status, err error
 	err = c.seed.session.Await(ctx, func() (bool, error) {
 		status, err = c.seed.session.Status(false)
 		if err != nil {
+			return false, err
+		}
+		if err := c.checkNewHosts(status); err != nil {
 			return false, err
 		}
 		if slices.ContainsFunc(c.storingHosts(), isSilent) && time.Since(began) < reportTimeout {
@@ -176,7 +191,10 @@ func (c *change) awaitCopies(ctx context.Context) (status *api.Status, err error
 
 // copyProgress returns the bytes that the followers of the working synchronous volumes have and need.
 func copyProgress(status *api.Status) (done, total uint64, isPending bool) {
-	isDown := func(id string) bool { return cellOf(status, id).State != api.MemberAlive }
+	isDown := func(id string) bool {
+		state := cellOf(status, id).State
+		return state != api.MemberAlive && state != api.MemberSuspect // a suspect soon answers or dies
+	}
 	hosts := len(slices.DeleteFunc(slices.Clone(status.SyncCells), isDown))
 
 	for _, v := range status.Volumes {

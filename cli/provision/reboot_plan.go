@@ -144,6 +144,11 @@ func (r *reboot) plan() (risks []string, err error) {
 				return err
 			}
 
+			if names := findCrowdedOut(h.status, h.cell, staying); len(names) > 0 {
+				return unchanged(fmt.Sprintf("cannot drain %s: the other hosts lack the capacity for all its workloads, such as %s",
+					h.destination, strings.Join(names, ", ")), "  Add a host, stop some services, or lower their reservations of memory and CPU.")
+			}
+
 			h.staying = staying
 			for _, text := range interruptions {
 				risks = append(risks, fmt.Sprintf("while %s reboots, %s", h.destination, text))
@@ -198,6 +203,20 @@ func findStaying(s *client.Session, status *api.Status, cell string) (staying, i
 
 	staying, interruptions = withVolumes(status, cell, staying)
 	return staying, interruptions, nil
+}
+
+// findCrowdedOut returns the names of a cell's workloads that fit on another cell by themselves, but not beside the rest.
+func findCrowdedOut(status *api.Status, cell string, staying []string) (names []string) {
+	for _, w := range status.Workloads {
+		findsNoHost := slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool {
+			return a.Code == api.AlarmWorkloadNoFailover && a.Workload == w.Key
+		})
+		here, _ := countInstances(w, cell)
+		if findsNoHost && here > 0 && !slices.Contains(staying, w.Key) {
+			names = append(names, client.NameOf(w.Key))
+		}
+	}
+	return names
 }
 
 // countInstances counts a workload's instances that have not exited for good, on a cell and on all others.

@@ -86,3 +86,18 @@ func TestAWorkloadThatFitsNowhereDoesNotHoldUpAReboot(t *testing.T) {
 		t.Errorf("the drain leaves only %q, with the interruptions %q", staying, interruptions)
 	}
 }
+
+func TestARebootFindsTheWorkloadsForWhichNoRoomIsLeft(t *testing.T) {
+	onA := []api.InstanceInfo{{Cell: "a"}}
+	status := &api.Status{
+		Workloads: []api.WorkloadStatus{{Key: "spread.fits", Instances: onA}, {Key: "spread.last", Instances: onA}},
+		Alarms:    []api.Alarm{{Code: api.AlarmWorkloadNoFailover, Workload: "spread.last"}},
+	}
+
+	if got := findCrowdedOut(status, "a", nil); !slices.Equal(got, []string{"last"}) {
+		t.Errorf("got %q", got)
+	}
+	if got := findCrowdedOut(status, "a", []string{"spread.last"}); got != nil {
+		t.Errorf("got %q, which stays anyway", got)
+	}
+}

@@ -59,6 +59,8 @@ func (c *Client) describePairLoss(successor api.VolumeReplica) string {
 	inStep := "it does not know when it was last in step with the other host"
 	if !successor.InStepUntil.IsZero() {
 		inStep = "it was in step with the other host until " + successor.InStepUntil.Format(time.RFC3339)
+	} else if !successor.LastWrite.IsZero() {
+		inStep = "its copy got its last write at about " + successor.LastWrite.Format(time.RFC3339)
 	}
 
 	if isStale(successor) {
@@ -194,6 +196,9 @@ func (c *Client) promote(empty, confirmed bool) error {
 	c.announce(best)
 	if c.Owner != "" && c.Owner != best.Cell && !best.Diverged && !c.isReachable(c.Owner) {
 		warnOfOldOwner(c.app, client.CellName(c.status, c.Owner))
+	}
+	if Serves(c.session.StatusOfPeer(c.Owner), c.Name) {
+		c.app.Talk("warning: %s still serves the volume, so the promotion sets its latest writes aside", client.CellName(c.status, c.Owner))
 	}
 	if !confirmed {
 		if err := c.app.Confirm(); err != nil {

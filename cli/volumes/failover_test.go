@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/cli/client"
 	"colloid.net/ipc/api"
 )
 
@@ -33,5 +34,29 @@ func TestOnlyTheOperatorChoosesBetweenDivergedReplicas(t *testing.T) {
 	}
 	if err := c.limitSuccessors("older"); err != nil || c.successor().Cell != "older" {
 		t.Errorf("the successor is %s; %v", c.successor().Cell, err)
+	}
+}
+
+func TestAPromotionAfterARebootNamesTheLastWrite(t *testing.T) {
+	c := &Client{status: &api.Status{}}
+	text := c.describePairLoss(api.VolumeReplica{LastWrite: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)})
+	if !strings.Contains(text, "2026-01-02T03:04:05Z") {
+		t.Error(text)
+	}
+}
+
+func TestARemovalThatLeavesTwoReplicasWarns(t *testing.T) {
+	v := api.VolumeStatus{Name: "db-0", Replication: api.ReplicationSync}
+	for _, cell := range []string{"a", "b", "c"} {
+		v.Replicas = append(v.Replicas, api.VolumeReplica{Cell: cell, Member: true, Voter: true})
+	}
+
+	for hosts, want := range map[string]bool{"a b": true, "a b c": true, "a b d": false} {
+		var text strings.Builder
+		app := &client.App{Environment: client.Environment{Errors: &text}}
+		WarnOfTwoReplicas(app, &api.Status{SyncCells: strings.Fields(hosts), Volumes: []api.VolumeStatus{v}}, "c")
+		if strings.Contains(text.String(), "writes alone") != want {
+			t.Errorf("with the hosts %s: got %q", hosts, &text)
+		}
 	}
 }

@@ -210,3 +210,24 @@ func NoteDeparture(a *client.App, status *api.Status, cell string) {
 			"  If no other host can take the replica, add a host.", strings.Join(fragile, ", "))
 	}
 }
+
+// WarnOfTwoReplicas warns if the removal of a cell leaves volumes with two replicas for good, and reports whether it does.
+func WarnOfTwoReplicas(a *client.App, status *api.Status, cell string) bool {
+	remaining := slices.DeleteFunc(slices.Clone(status.SyncCells), func(id string) bool { return id == cell })
+	var names []string
+	for _, v := range status.Volumes {
+		voters := slices.DeleteFunc(slices.Clone(v.Replicas), func(r api.VolumeReplica) bool { return !r.Voter })
+		_, votes := spareVoters(&v, cell)
+		if votes && len(voters) == 3 && len(remaining) < 3 {
+			names = append(names, v.Name)
+		}
+	}
+	if len(names) == 0 {
+		return false
+	}
+
+	a.Talk("warning: this leaves only two replicas of %s. An owner then writes alone whenever it misses the other host, "+
+		"and those writes are lost if it dies\n"+
+		"  To keep three replicas, add the new host first with `colloid cells add`, or use `colloid cells replace`.", strings.Join(names, ", "))
+	return true
+}

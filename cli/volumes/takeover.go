@@ -128,7 +128,22 @@ func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (wai
 		}
 	}
 
+	own := s.StatusOfPeer(host)
+	for _, c := range waiting {
+		if Serves(own, c.Name) {
+			return nil, exit.Errorf(exit.Failed, "%s is running and serves volume %s, so a promotion would lose its latest writes\n"+
+				"  Repair the network between the hosts, or switch that host off first.", name, c.Name)
+		}
+	}
+
 	return waiting, nil
+}
+
+// Serves reports whether the host that has sent a status says that it serves a volume itself. status may be nil.
+func Serves(status *api.Status, volume string) bool {
+	return status != nil && slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool {
+		return v.Name == volume && v.Serving && v.Owner == status.Cell.ID
+	})
 }
 
 // isIdle reports whether no workload of the volume should run. Its state then does not show that it lacks an owner.

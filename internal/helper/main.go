@@ -27,6 +27,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -84,6 +85,15 @@ type Process struct {
 	mutex                sync.Mutex
 	release, restart     chan os.Signal
 	session              *Session
+	heard                atomic.Int64 // when meshd last sent a command or a heartbeat, as the time since started
+}
+
+var started = time.Now()
+
+// MeshdSilence returns the time since meshd's last message, or since the start of this process. A working meshd sends a
+// heartbeat every five seconds. The method is safe for concurrent use.
+func (p *Process) MeshdSilence() time.Duration {
+	return time.Since(started) - time.Duration(p.heard.Load())
 }
 
 // Do runs f serialized with all Handler calls, and waits for it. It is for the helper's other goroutines: calling

@@ -163,6 +163,7 @@ func (s *Session) advance(sequence uint64) error {
 		return fmt.Errorf("command has sequence %d, expected %d", sequence, s.source.Sequence+1)
 	}
 	s.source.Sequence = sequence
+	s.process.heard.Store(int64(time.Since(started)))
 	return nil
 }
 

@@ -29,13 +29,12 @@ type copies struct {
 	isLossy          bool // a snapshot volume
 	hasBackup        bool
 	awaitsHost       bool // a missing copy is on a host that is down
-	drained          int  // the complete copies on hosts that take no work
 }
 
 // RedundancyOf describes the volumes that are in use, the weakest first. It leaves out a volume that has no working owner, because
 // its copies cannot be compared.
 func RedundancyOf(status *api.Status) (list []Redundancy) {
-	volumes := slices.DeleteFunc(slices.Clone(status.Volumes), func(v api.VolumeStatus) bool { return v.State == api.VolumeUnused })
+	volumes := slices.DeleteFunc(slices.Clone(status.Volumes), func(v api.VolumeStatus) bool { return v.State == api.VolumeUnused || v.OnlyLease })
 	slices.SortStableFunc(volumes, func(a, b api.VolumeStatus) int {
 		return cmp.Compare(copiesOf(status, a).complete, copiesOf(status, b).complete)
 	})
@@ -90,9 +89,6 @@ func copiesOf(status *api.Status, v api.VolumeStatus) copies {
 		if IsCopy(v, r) {
 			c.complete++
 		}
-		if IsCopy(v, r) && isDrained(status, r.Cell) {
-			c.drained++
-		}
 		if r.Voter || (c.isLossy && r.Member) {
 			voters++
 		}
@@ -105,10 +101,6 @@ func copiesOf(status *api.Status, v api.VolumeStatus) copies {
 	keepsMajority := c.complete == voters || c.complete-1 > voters/2
 	c.failsOver = v.Failover == "ap" || (v.Failover == "quorum" && keepsMajority)
 	return c
-}
-
-func isDrained(status *api.Status, id string) bool {
-	return slices.ContainsFunc(status.Cells, func(cell api.CellInfo) bool { return cell.ID == id && cell.Drained })
 }
 
 func countHosts(status *api.Status) (n int) {
@@ -139,10 +131,6 @@ func (c copies) describe(status *api.Status) Redundancy {
 		if c.awaitsHost {
 			r.Cost = "If its host dies too, the data that the missing hosts lack is lost."
 		}
-	case c.failsOver && c.complete-c.drained < 2:
-		r.Summary = count + " copies, manual failover"
-		r.Cost = "A drained host does not take over the services of a host that dies. " + loss
-		r.Next = "For automatic failover, run `colloid cells uncordon HOST`."
 	case c.failsOver:
 		r.Summary = count + " copies, automatic failover"
 		r.Cost = "If a host dies, another host takes over its volumes. " + loss

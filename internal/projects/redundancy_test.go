@@ -36,7 +36,7 @@ func TestRedundancyCountsOnlyCompleteCopies(t *testing.T) {
 		{"cl", "none", true, "One copy", "Wait"},
 		{"cd", "quorum", true, "One copy", "Bring"},
 		{"cc", "none", true, "Two copies, manual failover", "witness"},
-		{"cx", "quorum", true, "Two copies, manual failover", "uncordon"},
+		{"cx", "quorum", true, "Two copies, automatic failover", ""},
 		{"ccx", "quorum", true, "Three copies, automatic failover", ""},
 		{"ccl", "quorum", true, "Two copies, automatic failover", "Wait"},
 		{"ccd", "quorum", true, "Two copies, manual failover", "Bring"},
@@ -64,5 +64,13 @@ func TestRedundancyNamesTheVolumesThatDiffer(t *testing.T) {
 
 	if got := RedundancyOf(status); len(got) != 2 || !got[0].IsUnprotected || fmt.Sprint(got[0].Volumes) != "[cache-0]" {
 		t.Errorf("got %+v, want the unprotected volume first", got)
+	}
+}
+
+func TestALeaseIsNoDataToProtect(t *testing.T) {
+	status := statusWith("c", "none")
+	status.Volumes[0].OnlyLease = true
+	if got := RedundancyOf(status); len(got) > 0 {
+		t.Errorf("got %+v", got)
 	}
 }

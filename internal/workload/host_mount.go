@@ -207,3 +207,7 @@ func decodeHostMount(r *reader, s *Spec) {
 
 	s.HostMounts = append(s.HostMounts, m)
 }
+
+// LeasePath is where a service mounts an empty volume whose only purpose is its lease, which keeps a second instance from
+// writing to a share after a failover.
+const LeasePath = "/.colloid-lease"

@@ -87,8 +87,8 @@ var (
 		"Free some space, or replace the disks. The alarm clears when you run `colloid volumes snapshot`, or after a day.")
 
 	AlarmVolumeStaleCopy = defineAlarm("volume-stale-copy",
-		"A host has an unused copy of a volume, from before you promoted another replica.",
-		"No action is needed.")
+		"A host has a copy of a volume from before you promoted another replica. That copy may have writes that the volume lacks.",
+		"Keep that host's disk until you have checked the volume's data.")
 
 	AlarmVolumeUnavailable = defineAlarm("volume-unavailable",
 		"A volume has no working owner, and no other host can take over by itself. Its workloads are down.",

@@ -244,6 +244,8 @@ type EdgeConfig struct {
 	Majority bool `json:"majority"`
 	// Half is set if it reaches exactly half of them.
 	Half bool `json:"half,omitempty"`
+	// LacksVolumes is set if it can then serve no route, because the volumes are with the other half.
+	LacksVolumes bool `json:"lacks_volumes,omitempty"`
 	// Secrets changes when any edge's secrets do. Incomplete is set while some have not arrived on this cell.
 	Secrets    uint64 `json:"secrets"`
 	Incomplete bool   `json:"incomplete"`

@@ -88,6 +88,8 @@ type VolumeStatus struct {
 	// interval of its backups.
 	LastBackup    time.Time `json:"last_backup,omitzero"`
 	BackupSeconds uint32    `json:"backup_seconds,omitempty"`
+	// OnlyLease is set for the empty volume of a service that writes to a share.
+	OnlyLease bool `json:"only_lease,omitempty"`
 	// BackupVerified is when a whole full backup of the volume was last read, or zero.
 	BackupVerified time.Time `json:"backup_verified,omitzero"`
 	// Losses lists every period whose writes a change of owner has discarded, oldest first.
@@ -165,6 +167,8 @@ type VolumeReplica struct {
 	Diverged bool `json:"diverged,omitempty"`
 	// AllocatedBytes is the disk space that the replica of a synchronous volume takes, with its log.
 	AllocatedBytes uint64 `json:"allocated_bytes,omitempty"`
+	// LastWrite is roughly when the replica stored its newest write. It is set only while the replica has no leader.
+	LastWrite time.Time `json:"last_write,omitzero"`
 	// RetiredBytes is the disk space of the cell's earlier replicas of that volume, which were set aside.
 	RetiredBytes uint64 `json:"retired_bytes,omitempty"`
 }

@@ -295,31 +295,32 @@ func (x *Command) GetDesired() *Desired {
 // Desired is the complete desired state of one synchronous volume group on this cell. blockd saves the peers and keeps
 // replicating while meshd is away.
 type Desired struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Volume        uint64                 `protobuf:"fixed64,2,opt,name=volume,proto3" json:"volume,omitempty"`        // distinguishes the volume from others that had its name
-	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // the high 32 bits count the recoveries from a single replica; the others are random
-	Cell          uint64                 `protobuf:"fixed64,4,opt,name=cell,proto3" json:"cell,omitempty"`            // this cell
-	Action        Action                 `protobuf:"varint,5,opt,name=action,proto3,enum=colloid.block.Action" json:"action,omitempty"`
-	Peers         []*Peer                `protobuf:"bytes,6,rep,name=peers,proto3" json:"peers,omitempty"`
-	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                       // the configuration to work towards while this replica leads
-	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                                    // try to become the leader, unless one is heard
-	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                          // mount the volume once this replica leads; if unset, unmount it once it is unused
-	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                                  // the replica that should lead after the unmount
-	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                         // the most bytes that the volume may take; 0 for no limit
-	Abort         bool                   `protobuf:"varint,12,opt,name=abort,proto3" json:"abort,omitempty"`                                         // with mount unset, end the mount as a power cut would, and kill its workloads
-	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                         // as the leader, begin a scrub unless one has begun at or after this log index
-	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`          // stop the replica as damaged, if its last scrub began at this log index
-	Needed        bool                   `protobuf:"varint,150,opt,name=needed,proto3" json:"needed,omitempty"`                                      // the volume's writes may depend on this replica, so a shutdown of the host waits
-	ExcusePeer    bool                   `protobuf:"varint,13,opt,name=excuse_peer,json=excusePeer,proto3" json:"excuse_peer,omitempty"`             // the other of two voters is about to stop, so a leader goes on without it
-	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                                // the replica that should lead if this host shuts down
-	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`        // leave unsynced data to the kernel's own schedule
-	Keep          uint32                 `protobuf:"varint,100,opt,name=keep,proto3" json:"keep,omitempty"`                                          // the number of recent snapshots to retain; with 0, none expires
-	HistoryHours  uint32                 `protobuf:"varint,101,opt,name=history_hours,json=historyHours,proto3" json:"history_hours,omitempty"`      // how far back the snapshots reach
-	ReleaseGood   bool                   `protobuf:"varint,102,opt,name=release_good,json=releaseGood,proto3" json:"release_good,omitempty"`         // the project's current release has passed its probation
-	BackedUpSince int64                  `protobuf:"varint,103,opt,name=backed_up_since,json=backedUpSince,proto3" json:"backed_up_since,omitempty"` // the time of the volume's oldest intact backup in Unix nanoseconds, or 0
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Group           string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Volume          uint64                 `protobuf:"fixed64,2,opt,name=volume,proto3" json:"volume,omitempty"`        // distinguishes the volume from others that had its name
+	Generation      uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // the high 32 bits count the recoveries from a single replica; the others are random
+	Cell            uint64                 `protobuf:"fixed64,4,opt,name=cell,proto3" json:"cell,omitempty"`            // this cell
+	Action          Action                 `protobuf:"varint,5,opt,name=action,proto3,enum=colloid.block.Action" json:"action,omitempty"`
+	Peers           []*Peer                `protobuf:"bytes,6,rep,name=peers,proto3" json:"peers,omitempty"`
+	Members         []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                          // the configuration to work towards while this replica leads
+	Campaign        bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                                       // try to become the leader, unless one is heard
+	Mount           bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                             // mount the volume once this replica leads; if unset, unmount it once it is unused
+	Transfer        uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                                     // the replica that should lead after the unmount
+	Quota           int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                            // the most bytes that the volume may take; 0 for no limit
+	Abort           bool                   `protobuf:"varint,12,opt,name=abort,proto3" json:"abort,omitempty"`                                            // with mount unset, end the mount as a power cut would, and kill its workloads
+	Scrub           uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                            // as the leader, begin a scrub unless one has begun at or after this log index
+	FailedScrub     uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`             // stop the replica as damaged, if its last scrub began at this log index
+	Needed          bool                   `protobuf:"varint,150,opt,name=needed,proto3" json:"needed,omitempty"`                                         // the volume's writes may depend on this replica, so a shutdown of the host waits
+	ExcusePeer      bool                   `protobuf:"varint,13,opt,name=excuse_peer,json=excusePeer,proto3" json:"excuse_peer,omitempty"`                // the other of two voters is about to stop or is slow, so a leader goes on without it
+	RequestHandover bool                   `protobuf:"varint,14,opt,name=request_handover,json=requestHandover,proto3" json:"request_handover,omitempty"` // ask the leader to hand over, which it does only if it has lost its meshd
+	Successor       uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                                   // the replica that should lead if this host shuts down
+	NoWriteBack     bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`           // leave unsynced data to the kernel's own schedule
+	Keep            uint32                 `protobuf:"varint,100,opt,name=keep,proto3" json:"keep,omitempty"`                                             // the number of recent snapshots to retain; with 0, none expires
+	HistoryHours    uint32                 `protobuf:"varint,101,opt,name=history_hours,json=historyHours,proto3" json:"history_hours,omitempty"`         // how far back the snapshots reach
+	ReleaseGood     bool                   `protobuf:"varint,102,opt,name=release_good,json=releaseGood,proto3" json:"release_good,omitempty"`            // the project's current release has passed its probation
+	BackedUpSince   int64                  `protobuf:"varint,103,opt,name=backed_up_since,json=backedUpSince,proto3" json:"backed_up_since,omitempty"`    // the time of the volume's oldest intact backup in Unix nanoseconds, or 0
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Desired) Reset() {
@@ -460,6 +461,13 @@ func (x *Desired) GetNeeded() bool {
 func (x *Desired) GetExcusePeer() bool {
 	if x != nil {
 		return x.ExcusePeer
+	}
+	return false
+}
+
+func (x *Desired) GetRequestHandover() bool {
+	if x != nil {
+		return x.RequestHandover
 	}
 	return false
 }
@@ -1043,8 +1051,9 @@ type Status struct {
 	// The last entry of the log. It is set only without a leader, when an operator may have to choose a replica.
 	LastTerm         uint64       `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
 	LastIndex        uint64       `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	Committed        uint64       `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"` // an index up to which this replica, as a leader, knew the log to be committed
-	Reserved         bool         `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`   // an import or export needs the workloads to be stopped
+	LastWrite        int64        `protobuf:"varint,160,opt,name=last_write,json=lastWrite,proto3" json:"last_write,omitempty"` // roughly when that entry was stored, in Unix seconds
+	Committed        uint64       `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"`                   // an index up to which this replica, as a leader, knew the log to be committed
+	Reserved         bool         `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`                     // an import or export needs the workloads to be stopped
 	Scrub            *Scrub       `protobuf:"bytes,40,opt,name=scrub,proto3" json:"scrub,omitempty"`
 	ChecksumErrors   int64        `protobuf:"varint,50,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"`       // sectors that the disk has returned wrong since the last scrub that found none
 	Unrepaired       bool         `protobuf:"varint,51,opt,name=unrepaired,proto3" json:"unrepaired,omitempty"`                                     // the replica has bad sectors
@@ -1255,6 +1264,13 @@ func (x *Status) GetLastTerm() uint64 {
 func (x *Status) GetLastIndex() uint64 {
 	if x != nil {
 		return x.LastIndex
+	}
+	return 0
+}
+
+func (x *Status) GetLastWrite() int64 {
+	if x != nil {
+		return x.LastWrite
 	}
 	return 0
 }
@@ -2079,7 +2095,7 @@ const file_block_proto_rawDesc = "" +
 	"\vblock.proto\x12\rcolloid.block\"W\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xa9\x05\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xd4\x05\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -2100,7 +2116,8 @@ const file_block_proto_rawDesc = "" +
 	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\x12\x17\n" +
 	"\x06needed\x18\x96\x01 \x01(\bR\x06needed\x12\x1f\n" +
 	"\vexcuse_peer\x18\r \x01(\bR\n" +
-	"excusePeer\x12\x1c\n" +
+	"excusePeer\x12)\n" +
+	"\x10request_handover\x18\x0e \x01(\bR\x0frequestHandover\x12\x1c\n" +
 	"\tsuccessor\x182 \x01(\x06R\tsuccessor\x12\"\n" +
 	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\x12\x12\n" +
 	"\x04keep\x18d \x01(\rR\x04keep\x12#\n" +
@@ -2150,7 +2167,7 @@ const file_block_proto_rawDesc = "" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\"C\n" +
 	"\tRoundTrip\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\"\n" +
-	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\x9e\r\n" +
+	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\xbe\r\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -2178,7 +2195,9 @@ const file_block_proto_rawDesc = "" +
 	"\x12flush_microseconds\x18\x13 \x01(\x03R\x11flushMicroseconds\x12\x1b\n" +
 	"\tlast_term\x18\x14 \x01(\x04R\blastTerm\x12\x1d\n" +
 	"\n" +
-	"last_index\x18\x15 \x01(\x04R\tlastIndex\x12\x1c\n" +
+	"last_index\x18\x15 \x01(\x04R\tlastIndex\x12\x1e\n" +
+	"\n" +
+	"last_write\x18\xa0\x01 \x01(\x03R\tlastWrite\x12\x1c\n" +
 	"\tcommitted\x18\x17 \x01(\x04R\tcommitted\x12\x1a\n" +
 	"\breserved\x18\x16 \x01(\bR\breserved\x12*\n" +
 	"\x05scrub\x18( \x01(\v2\x14.colloid.block.ScrubR\x05scrub\x12'\n" +

@@ -252,6 +252,7 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.sessions.Tick(now)
 	c.processChanges()
 	c.tickIsolation()
+	c.updateDrains()
 	c.lifecycle.Tick()
 	c.resync.tickEdge()
 	c.tickSchedule()

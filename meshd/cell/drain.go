@@ -28,12 +28,39 @@ func (c *Cell) viewDrain(key string) {
 		delete(c.views.drained, id)
 	}
 
+	c.updateDrains()
 	c.controllers.clusterChanged()
 }
 
 func (c *Cell) isDrained(id wire.CellID) bool {
 	_, drained := c.views.drained[id]
 	return drained
+}
+
+// isEmptying reports whether a cell is drained, and has no reason to take work all the same.
+func (c *Cell) isEmptying(id wire.CellID) bool { return c.isDrained(id) && !c.views.needsDrained }
+
+// updateDrains suspends or resumes the drains. A drain is meant to move work to other cells, and never to keep it down.
+func (c *Cell) updateDrains() {
+	needsDrained := len(c.views.drained) > 0 && c.lifecycle.Phase() != Booting && c.lacksUndrainedCell()
+	if needsDrained != c.views.needsDrained {
+		c.views.needsDrained = needsDrained
+		c.controllers.clusterChanged()
+	}
+}
+
+// lacksUndrainedCell reports whether every cell that is not drained is dead, stopping, full or without runnerd. A cell that
+// reaches fewer than half of the cluster cannot tell.
+func (c *Cell) lacksUndrainedCell() bool {
+	const unable = schema.FlagShuttingDown | schema.FlagDiskFull | schema.FlagUnsupervised
+	for id, view := range c.views.cells {
+		if !c.isDrained(id) && c.healthOf(view) != healthOut && view.contact.Flags&unable == 0 {
+			return false
+		}
+	}
+
+	reach := controller.ReachOf(c.Host())
+	return reach.IsMajority() || reach.IsHalf()
 }
 
 // withdrawDrain clears this cell's drain flag when it leaves. It also runs after a join, in case the cell left while

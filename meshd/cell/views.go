@@ -33,6 +33,8 @@ type views struct {
 	conflicts map[string]struct{}            // operator keys in CONFLICT
 	values    map[string]map[string]struct{} // key-value keys by workload; see kv.go
 	drained   map[wire.CellID]struct{}       // cells drained by an operator
+
+	needsDrained bool // see updateDrains
 }
 
 type cellView struct {

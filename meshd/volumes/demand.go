@@ -25,6 +25,7 @@ type Demand struct {
 	FailoverAfter, MaxLoss uint32 // seconds
 	HasMaxLoss             bool   // a workload sets it
 	WritesBack             bool
+	StoresData             bool // it has a volume that is more than a lease; see workload.LeasePath
 
 	slot uint16
 }
@@ -89,6 +90,7 @@ func (d *Demand) add(key string, spec *workload.Spec) {
 			d.EverySeconds = min(every, cmp.Or(d.EverySeconds, every))
 		}
 
+		d.StoresData = d.StoresData || v.MountPath != workload.LeasePath
 		d.WritesBack = d.WritesBack || !v.NoWriteBack
 		d.Keep = max(d.Keep, uint32(v.Keep))
 		d.FreezeMilliseconds = max(d.FreezeMilliseconds, v.FreezeMilliseconds)

@@ -360,8 +360,7 @@ func (ty *tenancy) moveWithLead(view *workloadView, from wire.CellID) wire.CellI
 	return to
 }
 
-// mayFollow reports whether a member can be stopped and started again, and can expect to work on a cell. A reservation that was
-// sent to a cell which placement avoids would be released and made again without end.
+// mayFollow reports whether a member can be stopped and started again, and can expect to work on a cell.
 func (ty *tenancy) mayFollow(t tenant, to wire.CellID) bool {
 	cell, affinity := &ty.cells.get(to).Cell, placement.Affinity{LimitMiB: t.spec.MemoryMiB}
 	isOpen := !cell.Closed && affinity.MayFollow(cell) && ty.canHost(cell, 0, []tenant{t})

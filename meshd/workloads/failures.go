@@ -10,6 +10,7 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/meshd/workloads/rollout"
 	"colloid.net/meshd/workloads/summary"
@@ -259,6 +260,15 @@ func (fs *failures) countDrained() (count int) {
 func (fs *failures) isFirstDeploy(view *workloadView) bool {
 	_, hasGood := fs.views.rollout(view).revisions[schema.RolloutGood]
 	return !hasGood
+}
+
+// IsPaused reports whether the volumes of all replicas of a workload are unavailable.
+func (o *Orchestrator) IsPaused(key string) bool {
+	view := o.views.workloads[key]
+	if view == nil || !view.hasVolumes() || len(view.plan.Replicas) == 0 {
+		return false
+	}
+	return !slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return !o.ownership.volumes.Paused(key, r.Slot) })
 }
 
 // ExpectsInstance reports whether a workload, if it lacks a ready instance, should get one without an operator's help.

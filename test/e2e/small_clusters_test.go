@@ -210,8 +210,8 @@ func TestEitherOfTwoHostsDoesEverythingAlone(t *testing.T) {
 		s.check(owner.Reboot(t.Context()))
 		s.orderThrough(owner)
 
-		status := s.eventually("colloid status", "has answered for [1-4]m")
-		isTrue := regexp.MustCompile("cell-dead|cell-unanswered|edge-down|volume-degraded")
+		status := s.eventually("colloid status", "cell-dead")
+		isTrue := regexp.MustCompile("cell-dead|cell-isolated|edge-down|volume-degraded")
 		for _, code := range regexp.MustCompile(`\[[a-z-]+\]`).FindAllString(status, -1) {
 			if !isTrue.MatchString(code) {
 				t.Errorf("a host that serves everything has the alarm %s", code)

@@ -52,6 +52,7 @@ func TestTwoHostsSurviveEachOther(t *testing.T) {
 	f.countTo(count + 1)
 	f.must(owner.PowerOff(), spare.PowerOn(t.Context()))
 	f.awaitOutput(spare, "colloid volumes promote", "volumes")
+	f.expectRefusal("got its last write at about", "volumes", "promote", "db")
 	f.volume(0, "promote", "--yes")
 	f.owner = spare
 	f.expectCount(count)
@@ -88,7 +89,4 @@ func TestASiteReturnsWhenItsHostRebootsAlone(t *testing.T) {
 
 	n.servesLocally("https://shop.test/", f.owner.Address.String())
 	f.expectCount(3)
-	if status, err := f.owner.Status(t.Context()); err != nil || status.Cell.State != api.PhaseBooting {
-		t.Errorf("the site has waited for the end of the boot: %v", err)
-	}
 }

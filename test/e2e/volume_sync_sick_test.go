@@ -26,8 +26,8 @@ type sickCounter struct {
 	disks map[*cluster.Cell]*cluster.DiskFaults
 }
 
-func deployOnFaultyDisks(t *testing.T) *sickCounter {
-	f := &sickCounter{startSyncCounter(t, 3), map[*cluster.Cell]*cluster.DiskFaults{}}
+func deployOnFaultyDisks(t *testing.T, cells int, settings string) *sickCounter {
+	f := &sickCounter{startSyncCounter(t, cells), map[*cluster.Cell]*cluster.DiskFaults{}}
 	for _, cell := range f.Cells {
 		disk, err := cell.MountFaultyDisk("blockd/groups")
 		f.must(err)
@@ -35,7 +35,7 @@ func deployOnFaultyDisks(t *testing.T) *sickCounter {
 	}
 
 	f.allow()
-	f.run(f.Cells[0], 0, "apply", "-f", f.file("replication sync; failover_after 1m; volume data /data size=64mb"))
+	f.run(f.Cells[0], 0, "apply", "-f", f.file("replication sync; volume data /data size=64mb; "+settings))
 	f.served(f.Running(), "ok")
 	f.countTo(1)
 	return f
@@ -61,7 +61,7 @@ func TestSyncVolumeSurvivesDiskErrorsOnAllHosts(t *testing.T) {
 		return
 	}
 
-	f := deployOnFaultyDisks(t)
+	f := deployOnFaultyDisks(t, 3, "failover_after 1m")
 	const start, page = "the start of a cold file", 4096
 	cold := start + strings.Repeat("cold", page)
 	f.writeMarker(cold)
@@ -273,7 +273,7 @@ func TestSyncVolumeLeavesASlowOwner(t *testing.T) {
 		return
 	}
 
-	f := deployOnFaultyDisks(t)
+	f := deployOnFaultyDisks(t, 3, "failover_after 1m")
 	slow, others := f.owner, f.others()
 	f.disks[slow].DelayFlushes(3 * time.Second)
 	defer f.disks[slow].DelayFlushes(0)

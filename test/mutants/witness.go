@@ -5,7 +5,7 @@ var witnessMutants = []mutant{
 	{
 		name:  "casting-witness-claim-is-unconditional",
 		file:  "volumed/blockd/witness/client.go",
-		edits: []edit{{", tag: found.tag}", "}"}},
+		edits: []edit{{"tags[mismatches%len(tags)]}", "tags[0][:0]}"}},
 		suite: suite{"volumed/blockd/witness", "TestATicketChanges"},
 	},
 	{
@@ -17,7 +17,7 @@ var witnessMutants = []mutant{
 	{
 		name:  "casting-witness-winner-is-refused",
 		file:  "volumed/blockd/witness/client.go",
-		edits: []edit{{"case found.content == hex(claimant):", "case false:"}},
+		edits: []edit{{"case found.content == content && content != free:", "case false:"}},
 		suite: suite{"volumed/blockd/witness", "TestATicketHasOne"},
 	},
 	{
@@ -29,7 +29,7 @@ var witnessMutants = []mutant{
 	{
 		name:  "casting-witness-unanswered-swap-wins",
 		file:  "volumed/blockd/witness/client.go",
-		edits: []edit{{"errChanged) {\n\t\t\treturn err", "errChanged) {\n\t\t\treturn nil"}},
+		edits: []edit{{"default:\n\t\t\treturn failure", "default:\n\t\t\treturn nil"}},
 		suite: suite{"volumed/blockd/witness", "TestATicketChanges"},
 	},
 	{
@@ -124,8 +124,8 @@ var witnessMutants = []mutant{
 	},
 	{
 		name:  "casting-host-that-boots-alone-waits",
-		file:  "meshd/volumes/synchronous/group.go",
-		edits: []edit{{"g.command(g.desiredAlone)", ""}},
+		file:  "meshd/cell/lifecycle/boot.go",
+		edits: []edit{{"bootAloneAfter = 20 * time.Second", "bootAloneAfter = 5 * time.Minute"}},
 		suite: suite{"test/sim", "TestWithAWitnessASpareThatBootsAlone"},
 	},
 }

@@ -48,7 +48,8 @@ type blockd struct {
 	node     *Node
 	replicas []*blockReplica
 	down     bool
-	run      int // run number of the connected meshd, or 0
+	run      int           // run number of the connected meshd, or 0
+	heard    time.Duration // when meshd last ran
 
 	encoded [2][]byte // buffers of isEqual
 
@@ -74,7 +75,9 @@ type blockMount struct {
 	users   []*instance
 	written uint64 // the counter that is being flushed, or 0
 	ticket  uint64
-	next    time.Duration // of the next write
+	next    time.Duration // of the next write, or of the one in progress
+
+	isDelayed bool // the write in progress, or else the last one, has taken as long as on a slow disk
 }
 
 func newBlockd(n *Node) *blockd {
@@ -158,7 +161,11 @@ func (b *blockd) open(r *blockReplica) {
 	w := b.node.world
 	var process *replica.Replica
 	background := func(run func() error, done func(error)) {
-		w.After(diskLatency, func() {
+		latency := diskLatency
+		if b.node.hasSlowDisk {
+			latency = slowSync
+		}
+		w.After(latency, func() {
 			if r.process == process {
 				done(run())
 			}
@@ -215,7 +222,12 @@ func (b *blockd) step() {
 		return
 	}
 
-	isConnecting := n.cell != nil && !n.paused && b.run != n.run
+	hasMeshd := n.cell != nil && !n.paused
+	if hasMeshd {
+		b.heard = n.world.now
+	}
+
+	isConnecting := hasMeshd && b.run != n.run
 	if isConnecting {
 		b.run = n.run
 	}
@@ -277,14 +289,19 @@ func (b *blockd) drive(r *blockReplica) *blockpb.Status {
 		r.peers = want.Peers
 	}
 
+	want = process.Command(want, b.node.world.now-b.heard)
+
 	var members []store.Member
 	for _, m := range want.GetMembers() {
 		members = append(members, store.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter})
 	}
 
 	process.SetMembers(members)
-	process.ExcusePeer(want.GetExcusePeer())
+	process.ExcusePeer(want.GetExcusePeer() || b.hasFullPeer(r)) // the real blockd learns that from its offers of space
 	process.Tick()
+	if want.GetRequestHandover() {
+		process.RequestHandover()
+	}
 	if want.GetCampaign() {
 		process.Campaign()
 	}
@@ -348,13 +365,14 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 		r.process.Grow(deviceSize)
 		return false
 	default:
-		r.mount = &blockMount{device: r.process.Attach(w.random.Uint64()|1, make([]byte, replica.StageSize(deviceLog)))}
+		r.mount = &blockMount{next: w.now, device: r.process.Attach(w.random.Uint64()|1, make([]byte, replica.StageSize(deviceLog)))}
 		return false
 	}
 
 	m.users = slices.DeleteFunc(m.users, func(i *instance) bool { return n.host.instances[i.id] != i || !i.holds() })
 	isClosing := b.isStopping || (want != nil && !want.Mount)
-	if m.device.Deposed() || (isClosing && len(m.users) == 0) {
+	mayEnd := len(m.users) == 0 || want.GetAbort()
+	if m.device.Deposed() || (isClosing && mayEnd) {
 		r.process.Detach()
 		r.mount = nil
 		return false
@@ -377,6 +395,8 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 
 	if len(m.users) > 0 {
 		b.increment(r)
+	} else {
+		m.next = max(m.next, w.now)
 	}
 
 	return !isClosing
@@ -385,6 +405,8 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 // increment lets the instances write, and checks that they find every increment that any cell has acknowledged.
 func (b *blockd) increment(r *blockReplica) {
 	w, m, history := b.node.world, r.mount, r.history
+	isLate := w.now-m.next >= slowSync
+	m.isDelayed = m.isDelayed || isLate
 	if m.written != 0 && m.device.Flushed(m.ticket) != nil {
 		return
 	}
@@ -393,9 +415,13 @@ func (b *blockd) increment(r *blockReplica) {
 		history.acknowledged = max(history.acknowledged, m.written)
 		history.at = w.now
 		m.written = 0
-		m.next = w.now + writeInterval
+		m.isDelayed = isLate
+		m.next = w.now
+		if !isLate { // otherwise further writes have queued up
+			m.next += writeInterval
+		}
 	}
-	if w.now < m.next {
+	if w.now < m.next || b.lacksSpace(r) {
 		return
 	}
 
@@ -426,11 +452,38 @@ func (b *blockd) increment(r *blockReplica) {
 	}
 }
 
+func (w *World) isOnFullDisk(m *blockpb.Member) bool {
+	return slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.hasFullDisk && uint64(n.ID()) == m.Cell })
+}
+
+func (b *blockd) hasFullPeer(r *blockReplica) bool {
+	return !b.node.hasFullDisk && slices.ContainsFunc(r.sent.GetMembers(), b.node.world.isOnFullDisk)
+}
+
+// lacksSpace reports whether an owner's writes wait for its own full disk, or for one that its majority needs.
+func (b *blockd) lacksSpace(r *blockReplica) bool {
+	if !b.hasFullPeer(r) || r.sent.GetCastingVote().GetHeld() {
+		return b.node.hasFullDisk
+	}
+
+	balance := 0
+	for _, m := range r.sent.Members {
+		switch {
+		case !m.Voter:
+		case m.Responding && !b.node.world.isOnFullDisk(m):
+			balance++
+		default:
+			balance--
+		}
+	}
+	return balance <= 0
+}
+
 func (r *blockReplica) describe(s replica.Status) *blockpb.Status {
 	status := &blockpb.Status{
 		Group: r.group, Volume: s.Volume, Generation: s.Generation, Replica: s.Replica, Term: s.Term, Leading: s.Leading,
 		HasLeader: s.HasLeader, MembersIndex: s.State.MembersIndex, Formatted: s.State.Formatted, Complete: s.Complete,
-		Size: s.State.Size, Attached: r.mount != nil,
+		Size: s.State.Size, Attached: r.mount != nil, Slow: s.SlowFor > 0, SyncMicroseconds: uint32(s.SyncTime.Microseconds()),
 	}
 	if s.Leading {
 		status.Committed = s.State.Index

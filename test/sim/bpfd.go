@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"colloid.net/ipc/bpfpb"
@@ -66,4 +67,11 @@ func (b *bpfd) address(i *instance) netip.Addr {
 		return netip.Addr{}
 	}
 	return clusternet.Addr(b.applied.Subnet + 2 + i.pid%250)
+}
+
+// hasBackend reports whether the machine leads new connections to an instance's address.
+func (b *bpfd) hasBackend(address netip.Addr) bool {
+	return slices.ContainsFunc(b.applied.GetServices(), func(s *bpfpb.Service) bool {
+		return slices.Contains(s.Backends, clusternet.Number(address))
+	})
 }

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -50,6 +51,10 @@ func checkDrains() *Checker {
 			return nil
 		}
 
+		if w.exempt(!n.knowsUndrainedCell(), "DRAIN, no other cell can take work") {
+			return nil
+		}
+
 		w.examined("DRAIN")
 		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil && !w.exempt(n.isPinned(action), "DRAIN, the replica cannot move") {
 			return fmt.Errorf("n%d starts %s although it is drained", n.Index, action.Key)
@@ -63,4 +68,15 @@ func checkDrains() *Checker {
 func (n *Node) isPinned(action reconcile.Action) bool {
 	spec, err := workload.Decode(action.Spec)
 	return err == nil && (len(spec.Volumes) > 0 || frozen(n, action.Key))
+}
+
+// knowsUndrainedCell reports whether the records of the cells show one that works and is not drained.
+func (n *Node) knowsUndrainedCell() bool {
+	const unable = schema.FlagShuttingDown | schema.FlagDiskFull | schema.FlagUnsupervised
+	for m := range n.cell.Host().Members() {
+		if m.InService && m.Contact.Flags&unable == 0 && !slices.Contains(drains(n), m.ID) {
+			return true
+		}
+	}
+	return false
 }

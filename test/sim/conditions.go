@@ -14,10 +14,10 @@ import (
 // This file has the lasting faults of a whole machine, and what its users see of them.
 
 // slowSync is the time for an fsync on a slow disk.
-const slowSync = 3 * time.Second
+const slowSync = time.Second
 
 // SetDiskFull fills or frees the disk that all daemons of the machine share. meshd cannot write, and runnerd can launch
-// nothing. blockd reports the shortage, but its replicas still store their few bytes.
+// nothing. A volume's writes wait if they need the machine's replica.
 func (n *Node) SetDiskFull(isFull bool) {
 	n.world.disturb(n)
 	n.disk.full = isFull
@@ -35,7 +35,7 @@ func (n *Node) SetDiskFull(isFull bool) {
 	}
 }
 
-// SetDiskSlow makes blockd report that the machine's disk needs seconds for an fsync.
+// SetDiskSlow makes each write and each fsync of the machine's replicas take a second, or ends that fault.
 func (n *Node) SetDiskSlow(isSlow bool) {
 	n.world.disturb(n)
 	n.hasSlowDisk = isSlow
@@ -43,12 +43,6 @@ func (n *Node) SetDiskSlow(isSlow bool) {
 
 // describeDisk adds the state of the machine's disk to the status of a replica.
 func (n *Node) describeDisk(status *blockpb.Status) {
-	status.SyncMicroseconds = uint32(diskLatency.Microseconds())
-	if n.hasSlowDisk {
-		status.Slow = true
-		status.SyncMicroseconds = uint32(slowSync.Microseconds())
-	}
-
 	switch {
 	case !n.hasFullDisk:
 	case status.Leading:
@@ -77,11 +71,20 @@ func (n *Node) Crash(key string) {
 	}
 }
 
-// Serving returns the instance digest of the newest instance of a workload that is ready on the machine and can write to
+// Serving returns the instance digest of the newest instance of a workload that is ready on the machine and has mounted
 // its volumes, or 0.
 func (n *Node) Serving(key string) uint64 {
+	return n.serving(key, func(*instance) bool { return true })
+}
+
+// ServingTo is like Serving, but counts only the instances to which a client's machine leads new connections.
+func (n *Node) ServingTo(client *Node, key string) uint64 {
+	return n.serving(key, func(i *instance) bool { return client.bpfd.hasBackend(n.bpfd.address(i)) })
+}
+
+func (n *Node) serving(key string, counts func(*instance) bool) uint64 {
 	for _, i := range slices.Backward(n.world.started[key]) {
-		if i.state != reconcile.Ready || n.host.instances[i.id] != i {
+		if i.state != reconcile.Ready || n.host.instances[i.id] != i || !counts(i) {
 			continue
 		}
 		if len(i.runs.Volumes) == 0 || servesVolume(n, i.runs.VolumeGroup(key, i.id.Slot)) {
@@ -90,6 +93,28 @@ func (n *Node) Serving(key string) uint64 {
 	}
 
 	return 0
+}
+
+// IsOn reports whether the machine runs, with or without meshd.
+func (n *Node) IsOn() bool { return !n.blockd.down }
+
+// WritesPromptly reports whether the commits to a synchronous volume on the machine take less time than a slow disk.
+func (n *Node) WritesPromptly(group string) bool {
+	r := n.blockd.find(group)
+	return r != nil && r.mount != nil && !r.mount.isDelayed
+}
+
+// AwaitsRestart reports whether an instance of a workload on the machine is in its restart backoff.
+func (n *Node) AwaitsRestart(key string) bool {
+	return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == key && i.state == reconcile.Backoff })
+}
+
+// HasWorked reports whether a revision of a job has succeeded, or one of a service has been started.
+func (w *World) HasWorked(key string, revision uint64) bool {
+	return slices.ContainsFunc(w.started[key], func(i *instance) bool {
+		hasSucceeded := i.hasFinished && i.exitCode == 0
+		return i.id.Digest == revision && (hasSucceeded || !i.runs.Job)
+	})
 }
 
 // StatusAlarms returns the alarms in the status of the machine's cell.

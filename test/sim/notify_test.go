@@ -293,3 +293,21 @@ func TestAConsequenceThatBecomesCriticalIsNotified(t *testing.T) {
 		t.Errorf("got %+v, want the dead host and then the outage", got)
 	}
 }
+
+func TestAFullDiskIsNotifiedOnce(t *testing.T) {
+	t.Parallel()
+	for cells := 1; cells <= 2; cells++ {
+		w := form(t, Options{Seed: 1, Cells: cells})
+		hook := startWebhook(w)
+		w.Node(0).SetDiskFull(true)
+		run(t, w, time.Minute)
+
+		for range 60 { // the first write fails long after the disk has filled
+			w.Node(0).Cell().RaiseAlarm(api.AlarmStateUnwritable.Critical("cannot write", ""))
+			run(t, w, time.Second)
+		}
+		if got := hook.received; len(got) != 1 || got[0].Code != api.AlarmDiskFull {
+			t.Errorf("%d cells: got %+v", cells, got)
+		}
+	}
+}

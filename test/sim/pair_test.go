@@ -185,8 +185,8 @@ func TestAnOwnerThatBootsAloneServesItsVolume(t *testing.T) {
 
 	owner.Boot()
 	c.awaitWrite(24 * time.Second)
-	if owner.cell.Phase() != cell.Booting || len(c.history().members) != 2 {
-		t.Error("the cell has ended its boot, or has changed the members")
+	if owner.cell.Phase() != cell.Active || len(c.history().members) != 2 {
+		t.Error("the cell is still booting, or has changed the members")
 	}
 
 	spare.Boot()
@@ -249,8 +249,8 @@ func TestOneOfTwoHostsAcceptsChangesSoonAfterItBootsAlone(t *testing.T) {
 	owner.Boot()
 	c.awaitWrite(24 * time.Second)
 	owner.Command(cell.Request{Code: api.CodeCatchUp}, func(r cell.Response) {
-		if r.Status != api.OK || owner.cell.Phase() != cell.Booting {
-			t.Errorf("a command that only reads has to wait, or ends the boot: %s", r.Text)
+		if r.Status != api.OK {
+			t.Errorf("a command that only reads is refused: %s", r.Text)
 		}
 	})
 

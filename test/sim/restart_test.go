@@ -72,7 +72,7 @@ func TestSessionBegunWhileBootingEndsNoBoot(t *testing.T) {
 	}
 }
 
-// After a power cut, one cell is back long before the others. The first of those to answer knows as little as it does.
+// After a power cut, one cell is back before the others. The first of those to answer knows as little as it does.
 func TestEarlyCellWaitsForAllLateOnes(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -86,7 +86,7 @@ func TestEarlyCellWaitsForAllLateOnes(t *testing.T) {
 	}
 
 	early.Boot()
-	run(t, w, time.Minute)
+	run(t, w, 18*time.Second)
 	stale.Boot()
 	run(t, w, 3*time.Second)
 	informed.Boot()

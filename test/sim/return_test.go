@@ -44,7 +44,7 @@ func TestShrunkClusterThatGrewAgainWaitsForItsNewPeer(t *testing.T) {
 	joiner.PowerOff()
 	last.PowerOff()
 	last.Boot()
-	run(t, w, time.Minute)
+	run(t, w, 19*time.Second)
 	if phase := last.cell.Phase(); phase != cell.Booting {
 		t.Errorf("the cell is %s, although its peer may have newer state", phase)
 	}

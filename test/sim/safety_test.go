@@ -446,8 +446,9 @@ func TestSafety_OutdatedStateDoesNotOvercommit(t *testing.T) {
 	s.pass(30 * time.Second)
 	s.nodes[1].PowerOff()
 	s.Apply(Fault{Verb: Restore, Node: 0, For: time.Second})
-	s.pass(time.Minute)
+	s.pass(19 * time.Second)
 	s.await("spread.web", 1, 0)
+	s.pass(time.Minute) // the checkers watch the capacity while the cell acts alone
 }
 
 // A cell that boots alone starts its replicas but publishes nothing until it has synced with a peer.

@@ -76,16 +76,21 @@ func (w *World) describeWitness() *blockpb.Witness {
 	return &blockpb.Witness{Id: witnessID, Url: "https://witness.example", Failing: w.witness.isFailing, Problem: "timeout"}
 }
 
-// canWinTickets reports whether the witness would now give one of the machine's replicas the casting vote.
+// canWinTickets reports whether one of the machine's replicas could now win the casting vote.
 func (b *blockd) canWinTickets(id uint64) bool {
 	witness := &b.node.world.witness
 	i := slices.IndexFunc(b.replicas, func(r *blockReplica) bool { return r.identity.Replica == id && r.process != nil })
-	if i < 0 || witness.isDown || b.node.lacksWitness {
+	if i < 0 {
 		return false
 	}
 
 	tickets := b.replicas[i].process.Status().Casting.Tickets
-	isRefused := func(t store.Ticket) bool { return t.Witness == 0 || !witness.isAvailable(t, id) }
+	isRefused := func(t store.Ticket) bool {
+		if t.Witness == 0 {
+			return t.Replica != id
+		}
+		return witness.isDown || b.node.lacksWitness || !witness.isAvailable(t, id)
+	}
 	return len(tickets) > 0 && !slices.ContainsFunc(tickets, isRefused)
 }
 

@@ -437,7 +437,7 @@ func (d *Daemon) flush() {
 	}
 
 	for _, v := range d.allVolumes() {
-		status := v.status.Load()
+		status := v.report()
 		if status == nil && d.sentHost == nil {
 			return // meshd must not take a replica that is still being opened for a missing one
 		}

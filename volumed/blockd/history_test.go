@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/helper"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
@@ -58,7 +59,7 @@ func (o *soleOwner) Measure(int64, bool) replica.DiskSpace {
 func (o *soleOwner) start(id uint64) { mustSucceed(o.t, o.tryStart(id)) }
 
 func (o *soleOwner) tryStart(id uint64) error {
-	d := &Daemon{}
+	d := &Daemon{process: &helper.Process{}}
 	d.policy.Store(&Policy{Delete: true})
 	v := &volume{daemon: d, directory: o.directory, mounts: mountHistory{idle: o.idle}}
 	v.changed.L = &v.mutex

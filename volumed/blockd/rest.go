@@ -24,7 +24,7 @@ func (v *volume) mayRest() bool {
 	}
 
 	want := v.want.Load()
-	if want.GetTransfer() != 0 || want.GetAction() == blockpb.Action_ACTION_DELETE {
+	if want.GetTransfer() != 0 || want.GetRequestHandover() || want.GetAction() == blockpb.Action_ACTION_DELETE {
 		return false
 	}
 	if m := v.mount; m != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/blockpb"
 	"colloid.net/volumed/blockd/replica"
@@ -81,6 +82,30 @@ func (d *Daemon) awaitTurn() {
 	for start := time.Now(); d.isYielding() && time.Since(start) < yieldTime; {
 		time.Sleep(replica.TickInterval)
 	}
+}
+
+const (
+	problemStalled = "its disk does not finish writing"
+	// stepTimeout is how long one step of a volume may take before its last status no longer counts.
+	stepTimeout = 10 * time.Second
+)
+
+// report returns the status for meshd, or nil. A write to the log can hang while it holds the volume's mutex. The volume
+// then publishes no new status, although its lease has long ended.
+func (v *volume) report() *blockpb.Status {
+	status, began := v.status.Load(), time.Duration(v.busySince.Load())
+	isStuck := began != 0 && now()-began >= stepTimeout
+	if !isStuck || !status.GetHasLeader() {
+		return status
+	}
+
+	status = proto.CloneOf(status)
+	status.HasLeader = false
+	status.Leading = false
+	status.Serving = false
+	status.Stalled = true
+	status.Problem = problemStalled
+	return status
 }
 
 func describeSickness(s *replica.Status, status *blockpb.Status) {

@@ -48,6 +48,7 @@ type volume struct {
 	want             atomic.Pointer[blockpb.Desired] // nil until meshd has sent a command
 	status           atomic.Pointer[blockpb.Status]  // nil until the first attempt to open the replica
 	isResting        atomic.Bool                     // Daemon.beat has taken over from its ticks
+	busySince        atomic.Int64                    // when run last woke, or 0 while it sleeps
 	evictable        atomic.Int64                    // see replica.Space.Evictable; 0 without a leader
 	superseded       atomic.Int64                    // see replica.Space.Superseded
 	tickets          atomic.Pointer[[]store.Ticket]  // see replica.Casting.Tickets; nil until the replica has been open
@@ -62,6 +63,7 @@ type volume struct {
 	failure  error // of the last operation on the files
 	isFull   bool  // the last failure was a lack of space
 	retry    time.Time
+	written  time.Time      // when the log last got an entry
 	scrubbed time.Time      // when the last range of a scrub was proposed
 	last     replica.Status // at the last step
 	active   time.Time      // when the volume last showed a change, or had no leader
@@ -151,6 +153,7 @@ func (v *volume) run() {
 	v.active = time.Now()
 	timer := time.NewTimer(v.untilTick())
 	for tick := true; ; {
+		v.busySince.Store(int64(now()))
 		if gone := v.maintainFiles(); gone {
 			v.do(func() { v.setPeers(nil) })
 			v.daemon.forget(v)
@@ -168,6 +171,7 @@ func (v *volume) run() {
 			timer.Reset(v.untilTick())
 		}
 
+		v.busySince.Store(0)
 		select {
 		case <-timer.C:
 			tick = true
@@ -283,7 +287,11 @@ func (v *volume) open() error {
 	}
 
 	v.files = files
-	if info, err := files.log.Stat(); err == nil && info.Size() != logSize {
+	info, err := files.log.Stat()
+	if err == nil {
+		v.written = info.ModTime()
+	}
+	if err == nil && info.Size() != logSize {
 		v.close()
 		return fmt.Errorf("%w: its log has %d bytes instead of %d", store.ErrDamaged, info.Size(), logSize)
 	}
@@ -463,6 +471,8 @@ func (v *volume) step(tick bool) {
 		if !v.isCurrent(want) {
 			want = nil
 		}
+		want = r.Command(want, v.daemon.process.MeshdSilence())
+
 		if tick || r.AppliedTerm() != v.last.State.Term { // a new leader needs a lease
 			v.tick(want)
 		}
@@ -483,6 +493,10 @@ func (v *volume) step(tick bool) {
 		v.active = time.Now()
 	}
 
+	if v.last.LastIndex != 0 && status.LastIndex > v.last.LastIndex {
+		v.written = time.Now()
+	}
+
 	v.watchLease(v.replica == nil || status.Stalled)
 	v.last = status
 	v.publish(&status)
@@ -497,6 +511,9 @@ func (v *volume) tick(want *blockpb.Desired) {
 	v.replica.SetMembers(members)
 	v.replica.ExcusePeer(want.GetExcusePeer())
 	v.replica.Tick()
+	if want.GetRequestHandover() {
+		v.replica.RequestHandover()
+	}
 	if to := want.GetTransfer(); to != 0 && v.mount == nil {
 		v.replica.Transfer(to)
 		v.mounts.transferred = time.Now()
@@ -552,14 +569,15 @@ func (v *volume) publish(s *replica.Status) {
 		offset := min(scrub.Offset, s.State.Size) &^ (64<<20 - 1)
 		status.Scrub = &blockpb.Scrub{Index: scrub.Index, Offset: offset, Sum: scrub.Sum, Damaged: scrub.Damaged}
 	}
-	if s.Stalled && status.Problem == "" {
-		status.Problem = "its disk does not finish writing"
+	if s.Stalled {
+		status.Problem = cmp.Or(status.Problem, problemStalled)
 		status.Stalled = true
 	}
 
 	if !s.HasLeader {
 		status.LastTerm = s.LastTerm
 		status.LastIndex = s.LastIndex
+		status.LastWrite = max(0, v.written.Unix())
 	}
 
 	for i, m := range s.State.Members {

@@ -41,9 +41,9 @@ var shownFields = map[string]string{
 
 	"api.VolumeStatus": "Name Workloads Replication Capacity FlushSeconds Scrub ScrubBytes " +
 		"State Owner Serving MovingTo Epoch Failover Bytes Factor Replicas Committed AtRisk FailoverAfterSeconds MaxLossSeconds " +
-		"Candidates SnapshotSeconds BackupSeconds LastBackup Losses RoomBytes HistoryBytes",
+		"Candidates SnapshotSeconds BackupSeconds LastBackup Losses OnlyLease RoomBytes HistoryBytes",
 	"api.VolumeReplica": "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem " +
-		"Damaged Mixed CastingVote Denial InStepUntil Stale Diverged AllocatedBytes RetiredBytes",
+		"Damaged Mixed CastingVote Denial InStepUntil LastWrite Stale Diverged AllocatedBytes RetiredBytes",
 	"api.VolumeSnapshot": "Epoch Number Time",
 	"api.VolumeLoss":     "ID Period Unfenced Acknowledged",
 	"api.Period":         "From To",

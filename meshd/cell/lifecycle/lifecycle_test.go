@@ -4,7 +4,6 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -186,7 +185,7 @@ func TestNewCellBootstrapsAndRetriesSavingItsKey(t *testing.T) {
 
 func TestBootEndsAfterASyncWithAnActivePeer(t *testing.T) {
 	c := startCell(restarted())
-	c.run(time.Minute)
+	c.run(bootAloneAfter - time.Second)
 	c.expectPhase(t, Booting, "before any sync")
 	c.lifecycle.Synced(2, true)
 	c.expectPhase(t, Active, "after a sync")
@@ -196,7 +195,7 @@ func TestBootEndsAfterASyncWithAnActivePeer(t *testing.T) {
 func TestBootingPeerDoesNotSpeakForTheOthers(t *testing.T) {
 	syncedWithOne := func() *testCell {
 		c := startCell(restarted())
-		c.run(time.Minute)
+		c.run(bootAloneAfter - time.Second)
 		c.lifecycle.Synced(2, false)
 		c.run(bootSettle - time.Second)
 		c.expectPhase(t, Booting, "while the third cell may still return")
@@ -212,15 +211,10 @@ func TestBootingPeerDoesNotSpeakForTheOthers(t *testing.T) {
 	c.expectPhase(t, Active, "after the wait for the third cell")
 }
 
-func TestCellWithoutPeersWarnsAndThenUsesItsSnapshot(t *testing.T) {
+func TestCellWithoutPeersUsesItsSnapshot(t *testing.T) {
 	c := startCell(restarted())
 	c.run(bootAloneAfter - time.Second)
 	c.expectPhase(t, Booting, "before the timeout")
-	var severities []string
-	c.lifecycle.BootAlarm(func(a api.Alarm) { severities = append(severities, string(a.Severity)) })
-	if !slices.Equal(severities, []string{"warning"}) {
-		t.Errorf("alarms: %q, want one warning", severities)
-	}
 
 	c.run(2 * time.Second)
 	c.expectPhase(t, Active, "after the timeout")

@@ -87,6 +87,7 @@ func New(config Config) *Assembly {
 	a.Restarts = restart.New(a.Cell.Host(), config.Restarts)
 	a.Cell.Register(a.Restarts.Registration())
 	a.Cell.Register(workloads)
+	config.VIPs.CastingVotes = a.SyncVolumes.CastingVotes
 	a.VIPs = vip.New(a.Cell.Host(), a.Orchestrator, a.Network, config.VIPs)
 	edges := ingress.New(a.Cell.Host(), a.Orchestrator, a.Network, a.Bodies)
 	a.Orchestrator.SetEdges(edges.StillRoute)

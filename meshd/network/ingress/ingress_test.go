@@ -39,6 +39,7 @@ func (s specs) Lineage(name string, _ uint64) []*workload.Spec {
 
 func (specs) HasExposed() bool { return true }
 
+func (specs) IsPaused(string) bool        { return false }
 func (specs) ExpectsInstance(string) bool { return true }
 
 func (s specs) Project(key string) []gap.Member {

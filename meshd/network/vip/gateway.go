@@ -176,7 +176,24 @@ func (c *Controller) defers(a *address) bool {
 	}
 
 	reach := controller.ReachOf(c.host)
-	return reach.IsHalf() && !reach.HasLowestID && slices.ContainsFunc(a.gateways, isRival)
+	return reach.IsHalf() && !c.winsTie(reach) && slices.ContainsFunc(a.gateways, isRival)
+}
+
+// winsTie reports whether this half of an even split keeps the addresses. That must never hold for both halves.
+//
+// Of two hosts, one that has all the volumes wins. One that has none gives way without waiting for the witness's refusal,
+// which it may never ask for. In a larger cluster, a gateway cannot tell which half has the volumes.
+func (c *Controller) winsTie(reach controller.Reach) bool {
+	if reach.Total != 2 || c.config.CastingVotes == nil {
+		return reach.HasLowestID
+	}
+
+	held, all := c.config.CastingVotes()
+	isShared := held > 0 && held < all
+	if all == 0 || isShared {
+		return reach.HasLowestID
+	}
+	return held == all
 }
 
 // elect runs the elections that this cell takes part in, renews gwd's lease and sends the heartbeats. It returns this

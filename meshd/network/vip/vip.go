@@ -40,6 +40,8 @@ const (
 type Config struct {
 	// Lease sends a lease to gwd, or drops it. If it is nil, the cell ignores VIPs.
 	Lease func(*gwpb.Lease)
+	// CastingVotes returns how many volumes this cell can serve without its peer, and how many are in use. It may be nil.
+	CastingVotes func() (held, all int)
 }
 
 // port is a vip line of a workload.

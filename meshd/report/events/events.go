@@ -219,16 +219,17 @@ func (l *Log) compareMembers() {
 
 	for m := range l.host.Members() {
 		old := l.members[m.ID]
-		l.members[m.ID] = membership{m.State, m.Drained}
+		isMarked := m.Drained || m.StandsIn
+		l.members[m.ID] = membership{m.State, isMarked}
 		if old.state == 0 && m.State == schema.Alive {
 			add(m.ID, "joined")
 		} else if old.state != m.State && m.State != 0 {
 			add(m.ID, m.State.String())
 		}
 
-		if m.Drained && !old.drained {
+		if isMarked && !old.drained {
 			add(m.ID, "drained")
-		} else if old.drained && !m.Drained {
+		} else if old.drained && !isMarked {
 			add(m.ID, "uncordoned")
 		}
 	}

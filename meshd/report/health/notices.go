@@ -29,7 +29,7 @@ func (c *Controller) Raised() map[string]api.Alarm {
 
 	consequences := map[string][]api.Alarm{}
 	for i, id := range ids {
-		isCovered := alarms[i].Consequence && !c.isNews(id, alarms[i])
+		isCovered := alarms[i].Consequence && !c.isNews(id, alarms[i], current[alarms[i].Group])
 		if isCovered && !c.isFading(id, alarms[i]) {
 			consequences[alarms[i].Group] = append(consequences[alarms[i].Group], alarms[i])
 		}
@@ -48,8 +48,13 @@ func (c *Controller) Raised() map[string]api.Alarm {
 	return raised
 }
 
-// isNews reports whether a consequence has become critical since its cause was raised.
-func (c *Controller) isNews(id string, consequence api.Alarm) bool {
+// isNews reports whether a consequence has become critical since its cause was raised. If that is critical itself, the operator
+// has been called already, and needs to hear only of a workload's outage.
+func (c *Controller) isNews(id string, consequence, cause api.Alarm) bool {
+	if cause.Severity == api.Critical && consequence.Workload == "" {
+		return false
+	}
+
 	now := c.host.Now()
 	return consequence.Severity == api.Critical && cmp.Or(c.criticalSince[id], now) > cmp.Or(c.steadySince[consequence.Group], now)
 }

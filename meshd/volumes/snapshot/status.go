@@ -79,6 +79,7 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 		Serving:   owner.Serving && owner.Config.Ballot == c.Ballot && r.observed(c.Owner)}
 	if r.demand != nil {
 		v.Workloads = r.demand.Keys
+		v.OnlyLease = !r.demand.StoresData
 		v.SnapshotSeconds = r.demand.EverySeconds
 	}
 

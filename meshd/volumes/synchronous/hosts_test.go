@@ -93,12 +93,18 @@ func TestAlarmsAboutDelaysNameCPUPressure(t *testing.T) {
 	c := newCell(t, 3)
 	c.settle(1)
 	s := c.status(1, 1, 1, 2, 3)
-	s.Slow, s.Stalled, s.Problem = true, true, "its disk does not finish writing"
+	s.Slow = true
 	s.Members[1].Responding = false
 	c.c.HelperStatus(s)
 
+	stalled := c.status(3, 1, 1, 2, 3)
+	stalled.Stalled = true
+	stalled.Problem = "its disk does not finish writing"
+	c.report(3, stalled)
+
 	for _, isStarved := range []bool{true, false} {
 		c.setHost(1, &blockpb.Host{CpuPressure: isStarved})
+		c.setHost(3, &blockpb.Host{CpuPressure: isStarved})
 		for _, code := range []api.AlarmCode{api.AlarmVolumeSickDisk, api.AlarmVolumeReplicaSilent, api.AlarmVolumeReplicaFailing} {
 			alarm := c.alarm(code)
 			if strings.Contains(alarm.Text, "CPU pressure") != isStarved || strings.Contains(alarm.Hint, "CPU") != isStarved {

@@ -254,7 +254,7 @@ func (l *leader) successor() uint64 {
 		case cell == l.self || !isVoting || !l.usable(cell):
 		case m.Current:
 			return m.Replica
-		case l.local.CastingVote == nil:
+		case l.local.CastingVote == nil || l.isClose(m):
 			lagging = cmp.Or(lagging, m.Replica)
 		}
 	}

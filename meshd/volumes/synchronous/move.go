@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
@@ -89,8 +90,15 @@ func (l *leader) makesProgress() bool {
 // isDestinationReady reports whether the destination is a voter that has caught up and has the images.
 func (l *leader) isDestinationReady() bool {
 	m := l.memberOn(l.destination)
-	hasData := m.GetVoter() && m.Responding && m.Current
+	hasData := m.GetVoter() && m.Responding && l.isClose(m)
 	return hasData && l.since(l.decided) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination)
+}
+
+// isClose reports whether a member has all the data, or will have it soon after the writes have stopped. A slow disk is
+// never current under load, but only lacks a part of the log unless it needs a copy.
+func (l *leader) isClose(m *blockpb.Member) bool {
+	s := l.reports[wire.CellID(m.Cell)].GetStatus()
+	return m.Current || (s.GetSlow() && s.GetComplete())
 }
 
 func (l *leader) beginHandover() {

@@ -96,6 +96,8 @@ func (g *group) promote(epoch uint64) error {
 		return fmt.Errorf("this host has no usable data of volume %s: %s", g.name, g.triage.recoveryHint())
 	case !g.hasCurrent() || !g.local.Complete || g.local.Damaged:
 		return fmt.Errorf("this host has no complete copy of volume %s", g.name)
+	case g.unattended != 0:
+		g.promotedIn = epoch // a handover loses no flush
 	case g.local.HasLeader:
 		return fmt.Errorf("volume %s still has a leader, so there is nothing to force", g.name)
 	case g.hasMajority() && !g.isBehind(g.local):

@@ -123,3 +123,19 @@ func (r reporter) reportUnmergedWrites(cell wire.CellID) {
 		fmt.Sprintf("That host keeps its old data in /var/lib/colloid/blockd/groups/%s.*%s. "+
 			"Read the data with `/usr/lib/colloid/blockd export`. Deleting the directory clears this alarm.", r.name, blockpb.UnmergedSuffix)).ForCell(cell))
 }
+
+// CastingVotes returns the number of volumes in use that have two replicas, and for how many of them this cell can commit alone.
+func (c *Driver) CastingVotes() (held, all int) {
+	for _, g := range c.groups {
+		vote := g.local.GetCastingVote()
+		if g.demand == nil || vote == nil {
+			continue
+		}
+
+		all++
+		if vote.Held {
+			held++
+		}
+	}
+	return held, all
+}

@@ -7,7 +7,6 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
-	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -155,24 +154,36 @@ func TestDivergedReplicasWaitForAnOperator(t *testing.T) {
 	}
 }
 
-// loneBoot is the host of a cell that boots alone, and therefore cannot publish.
-type loneBoot struct{ *cell }
+func TestAnOwnerWhoseDiskHangsNoLongerCountsAsServing(t *testing.T) {
+	c := newPair(t, 1)
+	s := c.pairStatus(1, 1)
+	s.CastingVote = &blockpb.CastingVote{Held: true}
+	s.Stalled = true
+	s.Problem = "its disk does not finish writing"
+	c.c.HelperStatus(s)
+	c.report(2, c.pairStatus(2, 0))
+	c.wait(time.Second)
 
-func (loneBoot) Self() controller.Self {
-	return controller.Self{ID: 1, Booting: true, BootsAlone: true}
+	if alarm := c.alarm(api.AlarmVolumeUnavailable); alarm.Severity != api.Critical || !strings.Contains(alarm.Hint, "promote") {
+		t.Errorf("got %+v", alarm)
+	}
 }
-func (loneBoot) Publish(string, []byte) {}
 
-func TestAHostThatBootsAloneBelievesItsBlockdAndNotItsOldRecord(t *testing.T) {
-	c := newCell(t, 3)
-	c.settle(1)
-	c.Publish(keyOf(hostName, "sync", 1), encode(&blockpb.Host{Port: 1, Refusal: "mountd is not running"}))
-	c.c.host = loneBoot{c}
-	c.wait(2 * time.Second)
+func TestAStuckCopyNamesTheOldReplicaThatTakesItsSpace(t *testing.T) {
+	c := newPair(t, 1)
+	owner := c.pairStatus(1, 1)
+	owner.CastingVote = nil
+	owner.Members[1].Voter = false
+	c.c.HelperStatus(owner)
 
-	var status api.Status
-	c.c.Status(&status)
-	if status.HasAlarm(api.AlarmVolumeCannotTakeOver) || len(status.SyncRefusals) > 0 {
-		t.Errorf("got the alarms %v and the refusals %v", status.Alarms, status.SyncRefusals)
+	copying := c.status(2, 1)
+	copying.Complete = false
+	copying.RetiredMib = 590
+	c.report(2, copying)
+	c.setRoom(2, 0)
+	c.wait(time.Second)
+
+	if hint := c.alarm(api.AlarmVolumeDegraded).Hint; !strings.Contains(hint, "590 MiB") || !strings.Contains(hint, testGroup+".retired-") {
+		t.Errorf("the hint is %q", hint)
 	}
 }

@@ -105,6 +105,10 @@ func (g *group) isSettled() bool {
 		return false
 	}
 
+	if g.unattended != 0 || len(g.slowSince) > 0 {
+		return false
+	}
+
 	// A cell that is out of service counts as alive until it is suspected, and a suspicion is no event.
 	for _, cell := range g.takeCensus().replicas {
 		if !g.member(cell).InService && g.member(cell).State < schema.Dead {

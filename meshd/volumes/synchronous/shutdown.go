@@ -5,6 +5,7 @@ import (
 
 	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // A host that shuts down says so in its host key, and keeps each replica until the volume can do without it. The leader decides
@@ -25,10 +26,23 @@ func (l *leader) dispensable() (cells []uint64) {
 	return cells
 }
 
-// shouldExcusePeer reports whether the leader should take the casting vote, which makes a stopping voter dispensable.
+// shouldExcusePeer reports whether the leader should take the casting vote, which makes a stopping or slow voter dispensable.
 func (l *leader) shouldExcusePeer() bool {
-	stopping := quorumOf(l.local).count(func(m *blockpb.Member) bool { return l.isStopping(wire.CellID(m.Cell)) })
-	return l.local.CastingVote != nil && stopping > 0 && !l.isStopping(l.self)
+	if l.local.CastingVote == nil || l.isStopping(l.self) {
+		return false
+	}
+
+	voters := quorumOf(l.local)
+	if voters.count(func(m *blockpb.Member) bool { return l.isStopping(wire.CellID(m.Cell)) }) > 0 {
+		return true
+	}
+	if voters.count(l.isSlowSpare) == 0 {
+		return false
+	}
+
+	// An owner that is about to leave needs its spare, however slow that is.
+	isShuttingDown := l.member(l.self).Contact.Flags&schema.FlagShuttingDown != 0
+	return l.destination == 0 && !isShuttingDown
 }
 
 // isNeeded reports whether a shutdown of this host has to wait for the volume. It is already true before the shutdown, so that

@@ -3,6 +3,7 @@ package synchronous
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -36,6 +38,35 @@ func isSick(s *blockpb.Status) bool { return s.GetSlow() || s.GetDiskFaults() >=
 
 func isUnusable(s *blockpb.Status) bool {
 	return time.Duration(s.SyncMicroseconds)*time.Microsecond >= unusableSync
+}
+
+// watchReplicas notes since when each disk has been slow, and since when the leader has had no meshd.
+func (t triage) watchReplicas() {
+	now := t.host.Now()
+	isSlow := func(cell wire.CellID) bool { return t.reports[cell].GetStatus().GetSlow() && t.alive(cell) }
+	maps.DeleteFunc(t.slowSince, func(cell wire.CellID, _ clock.Instant) bool { return !isSlow(cell) })
+	for _, cell := range t.takeCensus().replicas {
+		if isSlow(cell) {
+			t.slowSince[cell] = cmp.Or(t.slowSince[cell], now)
+		}
+	}
+
+	t.unattended = cmp.Or(t.unattended, now)
+	if !t.isLeaderUnattended() {
+		t.unattended = 0
+	}
+}
+
+// isSlowSpare reports whether a member's disk has long been much slower than the owner's.
+func (l *leader) isSlowSpare(m *blockpb.Member) bool {
+	cell := wire.CellID(m.Cell)
+	since, isSlow := l.slowSince[cell]
+	if !isSlow || l.since(since) < slowTimeout {
+		return false
+	}
+
+	own := l.local.SyncMicroseconds
+	return own > 0 && own <= l.reports[cell].Status.SyncMicroseconds/slowFactor
 }
 
 // watchDisk notes when the owner's disk was last no slower than those of a majority.
@@ -150,6 +181,11 @@ func (r reporter) reportSickDisk(cell wire.CellID) {
 
 	severity := api.Warning
 	hint := "Check that disk, and the other programs that use it. The workload is not affected while the other replicas are healthy."
+	if r.leaderReport().GetStatus().GetCastingVote().GetHeld() {
+		hint = "The owner goes on without that disk, so new writes have one copy and cannot fail over. " +
+			"Check the disk and the other programs that use it."
+	}
+
 	isOneOfTwo := s.CastingVote.GetProtected()
 	if owner, _ := r.owner(); owner == cell || isOneOfTwo {
 		hint = "Every commit waits for that disk. Check the disk and the other programs that use it." + r.triage.drainHint()
@@ -203,7 +239,7 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 
 	text := fmt.Sprintf("only %d of %d replicas are healthy", healthy, wanted)
 	if r.leaderReport().GetStatus().GetCastingVote().GetHeld() {
-		text += ", so new writes have only one copy"
+		text += ", so new writes have only one copy and cannot fail over"
 	}
 
 	members := r.members()
@@ -220,7 +256,7 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 		hint = "Bring the missing host back. If the cluster has a spare host, Colloid rebuilds the replica there after a minute."
 	}
 
-	isStarved := func(m *blockpb.Member) bool { return r.isUp(m) && r.reports[wire.CellID(m.Cell)].Status.Starved }
+	isStarved := func(m *blockpb.Member) bool { return r.isUp(m) && r.awaitsSpace(wire.CellID(m.Cell)) }
 	if i := slices.IndexFunc(members, isStarved); i >= 0 {
 		text += fmt.Sprintf("; the disk of %v is full", wire.CellID(members[i].Cell))
 		if len(members) > 1 {
@@ -248,7 +284,7 @@ func (r reporter) describeFirstCopies() string {
 		cell := wire.CellID(m.Cell)
 		switch s := r.reports[cell].GetStatus(); {
 		case m.Voter:
-		case !r.isUp(m) || !m.Responding || s.Starved:
+		case !r.isUp(m) || !m.Responding || r.awaitsSpace(cell):
 			return ""
 		default:
 			parts = append(parts, fmt.Sprintf("%v has %d of %d MiB", cell, min(s.AllocatedMib, total), total))

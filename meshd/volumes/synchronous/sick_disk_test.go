@@ -191,6 +191,7 @@ func TestAFullFollowerIsNamedBeforeAndDuringAFailover(t *testing.T) {
 	}
 
 	c.kill(2)
+	c.c.HelperStatus(c.status(1, 0, 1, 2, 3))
 	c.wait(time.Second)
 	if alarm := c.alarm(api.AlarmVolumeUnavailable); !strings.Contains(alarm.Text, name) || !strings.Contains(alarm.Hint, "Free ") {
 		t.Errorf("during the failover, got %+v", alarm)

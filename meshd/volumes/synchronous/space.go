@@ -120,9 +120,32 @@ func (t triage) freeHint(cells ...wire.CellID) string {
 	}
 
 	if len(amounts) == 0 { // the cell is down, or its report has not arrived yet
-		return "Free some space on that host"
+		return t.retiredHint(cells) + "Free some space on that host"
 	}
-	return "Free " + strings.Join(amounts, ", ")
+	return t.retiredHint(cells) + "Free " + strings.Join(amounts, ", ")
+}
+
+// retiredHint returns sentences about the largest old replica that one of some cells has set aside, or "". Only an operator
+// deletes such a replica, because it may have writes that its volume lacks.
+func (c *Driver) retiredHint(cells []wire.CellID) (hint string) {
+	var largest uint32
+	for _, g := range c.sortedGroups() {
+		for _, cell := range cells {
+			if mib := g.reports[cell].GetStatus().GetRetiredMib(); mib > largest {
+				largest = mib
+				hint = fmt.Sprintf("%v keeps an old copy of %s with %d MiB, which may have writes that the volume lacks. "+
+					"To delete that copy, run `%s` as root there. ",
+					cell, g.name, mib, cmdline.Format("rm -r /var/lib/colloid/blockd/groups/%s.retired-*", g.name))
+			}
+		}
+	}
+	return hint
+}
+
+// awaitsSpace reports whether the replica on a cell takes no writes, or cannot finish its copy, because of a full disk.
+func (g *group) awaitsSpace(cell wire.CellID) bool {
+	s := g.reports[cell].GetStatus()
+	return s.GetStarved() || (!s.GetComplete() && g.roomOf(cell) == 0)
 }
 
 func (t triage) roomHint(cells ...wire.CellID) string {
@@ -295,7 +318,8 @@ func (l *leader) shouldLeaveFullDisk() bool {
 
 	return l.isMajority(func(m *blockpb.Member) bool {
 		cell := wire.CellID(m.Cell)
-		return l.isUp(m) && cell != l.self && l.hasRoom(cell)
+		votes := l.isUp(m) || m.Responding // a replica needs no meshd for that
+		return votes && cell != l.self && l.hasRoom(cell)
 	})
 }
 

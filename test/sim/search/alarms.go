@@ -48,6 +48,11 @@ func (a *alarmWatch) namesCulprit(alarm api.Alarm) bool {
 		return broken != nil && alarm.Workload == broken.key
 	}
 
+	// Without another host to compare with, nobody can tell whether the host or the service is at fault.
+	if len(a.hosts) == 1 && alarm.Code == api.AlarmWorkloadUnavailable {
+		return true
+	}
+
 	names := func(h *host) bool {
 		return alarm.Cell == h.ID().String() || strings.Contains(alarm.Text, h.ID().String())
 	}
@@ -73,21 +78,19 @@ func (a *alarmWatch) look(*sim.World) error {
 	return nil
 }
 
-// repair verifies that a lasting fault has an alarm. It then ends the fault, and verifies that all alarms clear.
-func (a *alarmWatch) repair() error {
+// checkRaised verifies that a lasting fault has an alarm, if any host can show one.
+func (a *alarmWatch) checkRaised() error {
 	v := verbs[a.event.Verb]
 	isLasting := a.event.Host != "" && a.event.For == 0
 	needsAlarm := v.breaks != "" || (isLasting && v.isVisible)
-	if needsAlarm && !a.await(a.hasOneCause) {
+	if needsAlarm && a.contact() != nil && !a.await(a.hasOneCause) {
 		return fmt.Errorf("want one alarm that names the cause, got %+v", a.headlines())
 	}
+	return nil
+}
 
-	if v.breaks != "" {
-		a.release("", application)
-	} else if isLasting {
-		a.end(a.event)
-	}
-
+// checkCleared verifies that all alarms clear after the repair.
+func (a *alarmWatch) checkCleared() error {
 	if !a.await(func(headlines []api.Alarm) bool { return len(headlines) == 0 }) {
 		return fmt.Errorf("alarms outlast their cause: %+v", a.headlines())
 	}

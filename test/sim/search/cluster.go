@@ -20,6 +20,9 @@ const (
 	stopTime  = 2 * time.Second
 	// deployTime is the time from the first apply until all services are good.
 	deployTime = 28 * time.Second
+	// backoffMax is the longest delay before a restart, and bootWait is how long a host looks for the others after its boot.
+	backoffMax = time.Minute
+	bootWait   = 20 * time.Second
 	// writeInterval separates the writes of one command.
 	writeInterval = 20 * time.Millisecond
 )
@@ -33,6 +36,8 @@ type cluster struct {
 	spare    *service
 
 	lastUsed    *host         // by the operator
+	busyUntil   time.Duration // the end of the operator's last apply
+	waiting     int           // the operator's commands that have yet to begin
 	activeUntil time.Duration // the latest decision of a cell, or the latest end of an event
 	err         error         // of an operator's command
 }
@@ -42,18 +47,21 @@ type host struct {
 	*sim.Node
 	events    map[string]int // by verb
 	isDrained bool
+
+	backoffEnd time.Duration // of the restart delays that its last fault may have caused
+	bootEnd    time.Duration // of its wait for the other hosts
 }
 
 func (h *host) has(verbs ...string) bool {
 	return slices.ContainsFunc(verbs, func(verb string) bool { return h.events[verb] > 0 })
 }
 
-func (h *host) storesWrites() bool { return h.Up() && !h.IsShuttingDown() && !h.has("full-disk") }
+func (h *host) storesWrites() bool { return h.IsOn() && !h.IsShuttingDown() && !h.has("full-disk") }
 
 // canStart reports whether a working version of a service would start on the host.
 func (h *host) canStart(s *service) bool {
 	isBroken := h.has("kill-runnerd", "half-boot", "cannot-launch", "crash-"+s.name)
-	return h.storesWrites() && !isBroken
+	return h.Up() && h.storesWrites() && !isBroken
 }
 
 func (h *host) hasFastDisk() bool { return h.storesWrites() && !h.has("slow-disk") }
@@ -77,6 +85,7 @@ func newCluster(of Case, trace func(string)) (c *cluster, err error) {
 
 	options := c.layout.options
 	options.Seed, options.Trace = of.Seed, trace
+	options.NetworkRange = "10.64.0.0/16"
 	c.World = sim.New(options)
 	for _, n := range c.Nodes() {
 		n.Host().StartDelay = startTime
@@ -158,30 +167,63 @@ func (c *cluster) isInQuorum(h *host) bool {
 	return h.storesWrites() && c.layout.hasQuorum(c, h, (*host).storesWrites)
 }
 
-// hasUsableDisk reports whether a host's disk lets a service do its work. A slow disk has to do if the service would
-// wait for one on every host.
-func (c *cluster) hasUsableDisk(h *host, s *service) bool {
-	if !s.hasVolumes() || !h.has("full-disk", "slow-disk") {
+// couldBeFast reports whether a host could run a service without waiting for a slow disk.
+func (c *cluster) couldBeFast(h *host, s *service) bool {
+	return h.hasFastDisk() && h.canStart(s) && c.layout.hasQuorum(c, h, (*host).hasFastDisk)
+}
+
+// writesInTime reports whether a service's commits on a host are as fast as they could be. Slow commits have to do if the
+// service would wait for a slow disk on every host that is not drained.
+func (c *cluster) writesInTime(h *host, s *service) bool {
+	if !s.hasVolumes() || h.WritesPromptly(s.spec.VolumeGroup(s.key, 0)) {
 		return true
 	}
 
-	isFaster := func(other *host) bool {
-		return other.hasFastDisk() && other.canStart(s) && !other.isDrained && c.layout.hasQuorum(c, other, (*host).hasFastDisk)
-	}
-	return !h.has("full-disk") && !slices.ContainsFunc(c.hosts, isFaster)
+	isFaster := func(other *host) bool { return !other.isDrained && c.couldBeFast(other, s) }
+	return c.isInQuorum(h) && !slices.ContainsFunc(c.hosts, isFaster)
 }
 
-// isReachable reports whether a host is on the clients' side of any partition.
-func (c *cluster) isReachable(h *host) bool { return len(c.peersOf(h)) > 0 || c.isInQuorum(h) }
+// entrances returns the hosts at which visitors arrive. DNS records and floating addresses leave a host without meshd, as
+// long as another has one.
+func (c *cluster) entrances() []*host {
+	online := slices.DeleteFunc(slices.Clone(c.hosts), func(h *host) bool { return !h.IsOn() || h.has("outage") })
+	if !slices.ContainsFunc(online, (*host).Up) {
+		return online
+	}
+	return slices.DeleteFunc(online, func(h *host) bool { return !h.Up() })
+}
 
-// serverOf returns a host on which a client could use a service, and the revision that runs there. The host may be nil.
-func (c *cluster) serverOf(s *service) (*host, uint64) {
+// serverOf returns a host on which a visitor reaches a service, and the revision that runs there. The host may be nil.
+func (c *cluster) serverOf(s *service) (*host, uint64) { return c.serverFor(s, c.entrances()...) }
+
+// serverFor is like serverOf for the clients on some hosts.
+func (c *cluster) serverFor(s *service, clients ...*host) (*host, uint64) {
 	for _, h := range c.hosts {
-		if revision := h.Serving(s.key); revision != 0 && c.hasUsableDisk(h, s) && c.isReachable(h) {
-			return h, revision
+		for _, client := range clients {
+			revision := h.ServingTo(client.Node, s.key)
+			if revision != 0 && c.hasPath(client, h) && c.writesInTime(h, s) {
+				return h, revision
+			}
 		}
 	}
 	return nil, 0
+}
+
+// hasPath reports whether the cluster network can connect two hosts, if necessary through a third.
+func (c *cluster) hasPath(from, to *host) bool {
+	relays := func(h *host) bool { return h.IsOn() && c.Connected(h.Node, to.Node) }
+	return from == to || c.Connected(from.Node, to.Node) || slices.ContainsFunc(c.peersOf(from), relays)
+}
+
+// isUp reports whether a visitor reaches a service, and the service reaches its database.
+func (c *cluster) isUp(s *service) bool {
+	return slices.ContainsFunc(c.entrances(), func(entrance *host) bool {
+		server, _ := c.serverFor(s, entrance)
+		if server != nil && s.usesDatabase() {
+			server, _ = c.serverFor(c.service("db"), server)
+		}
+		return server != nil
+	})
 }
 
 // expectActivity notes that the cluster cannot be at rest before some time from now.
@@ -216,12 +258,15 @@ func (c *cluster) end(e Event) {
 	if h.events[e.Verb] == 0 {
 		verbs[e.Verb].end(c, h)
 	}
+	if verbs[e.Verb].cost == costBadHost {
+		h.backoffEnd = c.Now() + backoffMax
+	}
 }
 
 // contact returns a host that would take the operator's commands, or nil. The operator keeps to one host, which stands
 // for the way in which the CLI catches up with earlier commands.
 func (c *cluster) contact() *host {
-	works := func(h *host) bool { return h != nil && c.isInQuorum(h) && h.Cell().Phase() == cell.Active }
+	works := func(h *host) bool { return h != nil && h.Up() && c.isInQuorum(h) && h.Cell().Phase() == cell.Active }
 	if works(c.lastUsed) {
 		return c.lastUsed
 	}
@@ -235,11 +280,15 @@ func (c *cluster) contact() *host {
 	return nil
 }
 
-// operate runs an operator's command as soon as a host would take it.
+// operate runs an operator's command as soon as a host would take it, and the previous one has finished.
 func (c *cluster) operate(command func(*host)) {
 	h := c.contact()
-	if h == nil {
-		c.After(time.Second, func() { c.operate(command) })
+	if h == nil || c.Now() < c.busyUntil {
+		c.waiting++
+		c.After(time.Second, func() {
+			c.waiting--
+			c.operate(command)
+		})
 		return
 	}
 
@@ -250,7 +299,9 @@ func (c *cluster) operate(command func(*host)) {
 // apply writes the services that an edit has changed. As with the CLI, each waits for the dependencies that change with it.
 func (c *cluster) apply(edit func(*service) (isChanged bool)) {
 	c.operate(func(h *host) {
+		c.busyUntil = c.Now() + time.Duration(len(c.services))*writeInterval
 		outdated := map[string]uint64{}
+		var changed []*service
 		for i, s := range c.services {
 			if !edit(s) {
 				continue
@@ -263,11 +314,22 @@ func (c *cluster) apply(edit func(*service) (isChanged bool)) {
 				s.spec.DependsOn[k].Outdated = outdated[dependency.Name]
 			}
 
+			c.notePrerequisites(s, changed)
+			changed = append(changed, s)
 			s.revisions = append(s.revisions, s.spec.InstanceDigest())
 			s.images = append(s.images, s.spec.Image)
 			c.After(time.Duration(i)*writeInterval, func() { c.write(h, s) })
 		}
 	})
+}
+
+// notePrerequisites records the revisions for which a new revision of a service has to wait: those that are applied with it.
+func (c *cluster) notePrerequisites(s *service, changed []*service) {
+	for _, other := range c.dependenciesOf(s) {
+		if slices.Contains(changed, other) {
+			s.prerequisites = append(s.prerequisites, prerequisite{s.spec.InstanceDigest(), other, len(other.revisions) - 1})
+		}
+	}
 }
 
 func (c *cluster) write(through *host, s *service) {

@@ -99,7 +99,10 @@ var verbs = map[string]verb{
 	"full-disk": {
 		cost: costBadHost, isVisible: true,
 		begin: func(_ *cluster, h *host) { h.SetDiskFull(true) },
-		end:   func(_ *cluster, h *host) { h.SetDiskFull(false) },
+		end: func(c *cluster, h *host) {
+			h.SetDiskFull(false)
+			c.boot(h) // a simulated meshd cannot start on a full disk
+		},
 	},
 	"slow-disk": {
 		cost: costSlowDisk, isVisible: true,
@@ -187,8 +190,9 @@ func (c *cluster) boot(h *host) {
 	switch {
 	case h.IsShuttingDown():
 		c.After(time.Second, func() { c.boot(h) })
-	case !h.has("reboot", "power-cut", "kill-meshd"):
+	case !h.Up() && !h.has("reboot", "power-cut", "kill-meshd"):
 		h.Boot()
+		h.bootEnd = c.Now() + bootWait
 	}
 	c.expectActivity(0)
 }

@@ -23,6 +23,13 @@ func TestCasesThatFoundBugs(t *testing.T) {
 		"a new volume waits for a dead host":              "shop on three-hosts with seed 1: power-cut next, wait 20s, add-service",
 		"a reservation is made and released in a loop":    "shop on two-hosts with seed 1: full-disk next, wait 3s, reboot home for 30s",
 		"a volume flees to a host where it crashes":       "blog on two-hosts with seed 0: cannot-launch home, wait 1.3s, slow-disk next",
+		"a stopping owner outruns its successor":          "blog on no-witness with seed 0: slow-disk home, wait 5s, reboot home for 30s",
+		"a voter without meshd does not count":            "shop on three-hosts with seed 10: kill-meshd next, wait 1.7s, full-disk home",
+		"a slow spare slows every commit":                 "shop on two-hosts with seed 1: slow-disk next",
+		"a volume stays with a host without meshd":        "shop on three-hosts with seed 1: kill-meshd home",
+		"a drained survivor takes no work":                "shop on two-hosts with seed 1: drain next, wait 5s, power-cut home",
+		"a drained lone host starts nothing":              "shop on one-host with seed 1: drain home, wait 5s, reboot home for 30s",
+		"a host reserves and releases without end":        "shop on no-witness with seed 3: crash-db home, wait 3s, outage next for 40s",
 	} {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
@@ -41,11 +48,8 @@ func TestADeployWhileAHostIsOffRaisesOneAlarm(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	alarms := watchAlarms(j.cluster, c.Events[0])
+	j.alarms = watchAlarms(j.cluster, c.Events[0])
 	if err := j.play(c.Events).Err; err != nil {
-		t.Fatal(err)
-	}
-	if err := alarms.repair(); err != nil {
 		t.Fatal(err)
 	}
 }

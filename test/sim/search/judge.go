@@ -10,6 +10,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/test/sim"
 )
 
@@ -86,7 +87,8 @@ const (
 // Run plays a case and judges it. trace receives the timeline, and may be nil.
 //
 // Every case must be safe, and come to rest on the right version. One or two events must also keep within their budget of
-// downtime. A single event must not split the project, and its alarms must name the cause.
+// downtime. A single event must not split the project, and its alarms must name the cause. Once the faults are repaired,
+// everything must work again.
 func (c Case) Run(trace func(line string)) Verdict {
 	j, err := c.setUp(trace)
 	if err != nil {
@@ -135,6 +137,7 @@ func (j *judge) watch() {
 		}
 	}
 	j.AddChecker(&sim.Checker{Every: visitInterval, Periodic: j.visit, Decided: j.noteDecision})
+	j.AddChecker(&sim.Checker{Name: "DEPENDS", Action: j.checkStart})
 
 	for _, h := range j.hosts {
 		h.Host().Failed = func(key string, revision uint64) { j.noteFailure(h, key, revision) }
@@ -152,7 +155,7 @@ func (j *judge) visit(*sim.World) error {
 		if r == nil {
 			continue
 		}
-		if server == nil && j.couldServe(s) {
+		if !j.isUp(s) && j.couldServe(s) && !j.hasToWait(s) {
 			r.countDowntime(j.findException(s, down))
 		}
 
@@ -166,6 +169,36 @@ func (j *judge) visit(*sim.World) error {
 		}
 	}
 
+	return nil
+}
+
+// hasToWait reports whether a service or its database is in one of the documented delays: the restart backoff after a fault
+// that has ended, or the time for which a host that boots alone looks for the others.
+func (j *judge) hasToWait(s *service) bool {
+	if s.usesDatabase() && j.hasToWait(j.service("db")) {
+		return true
+	}
+
+	return slices.ContainsFunc(j.hosts, func(h *host) bool {
+		isBackingOff := j.Now() < h.backoffEnd && h.canStart(s) && h.AwaitsRestart(s.key)
+		isBootingAlone := j.Now() < h.bootEnd && len(j.hosts) > 1 && !slices.ContainsFunc(j.peersOf(h), (*host).Up)
+		return isBackingOff || (isBootingAlone && j.isInQuorum(h))
+	})
+}
+
+// checkStart verifies that a new revision obeys depends_on.
+func (j *judge) checkStart(_ *sim.World, _ *sim.Node, action reconcile.Action) error {
+	if action.Kind != reconcile.Start {
+		return nil
+	}
+
+	s := j.serviceByKey(action.Key)
+	for _, p := range s.prerequisites {
+		hasWorked := func(revision uint64) bool { return j.HasWorked(p.dependency.key, revision) }
+		if p.revision == action.ID.Digest && !slices.ContainsFunc(p.dependency.revisions[p.oldest:], hasWorked) {
+			return fmt.Errorf("%s starts before %s", s.name, p.dependency.name)
+		}
+	}
 	return nil
 }
 
@@ -195,13 +228,22 @@ func (j *judge) couldServe(s *service) bool {
 	if s.wasBroken && s.hasVolumes() && slices.ContainsFunc(j.dependenciesOf(s), isBroken) {
 		return false
 	}
-	if s.needsDatabase() && !j.couldServe(j.service("db")) {
+	if s.usesDatabase() && !j.couldServe(j.service("db")) {
 		return false
 	}
 
-	return slices.ContainsFunc(j.hosts, func(h *host) bool {
-		return j.isInQuorum(h) && !h.isDrained && h.canStart(s) && j.hasUsableDisk(h, s)
-	})
+	return slices.ContainsFunc(j.hosts, func(h *host) bool { return j.isInQuorum(h) && j.takesWork(h) && h.canStart(s) })
+}
+
+// takesWork reports whether a host is not drained, or has to stand in for all those that are not.
+func (j *judge) takesWork(h *host) bool {
+	isRunning := func(other *host) bool { return other.Up() && j.hasPath(h, other) }
+	isAble := func(other *host) bool {
+		return !other.isDrained && other.storesWrites() && !other.has("kill-runnerd", "half-boot")
+	}
+
+	reached := slices.DeleteFunc(slices.Clone(j.hosts), func(other *host) bool { return !isRunning(other) })
+	return !h.isDrained || (2*len(reached) >= len(j.hosts) && !slices.ContainsFunc(reached, isAble))
 }
 
 // couldUpdate reports whether the applied version of a service works, and so do those of its dependencies.
@@ -232,9 +274,61 @@ func (j *judge) conclude() Verdict {
 	}
 	if len(j.events) == 1 {
 		v.Err = errors.Join(v.Err, j.checkTogether())
-		v.Err = errors.Join(v.Err, j.alarms.repair())
+	}
+	if j.alarms != nil {
+		v.Err = errors.Join(v.Err, j.alarms.checkRaised())
+	}
+	if v.Err == nil {
+		v.Err = j.repair()
 	}
 	return v
+}
+
+// repair ends the lasting faults, and releases working code in place of any that has failed. Everything must then
+// recover, without any exception.
+func (j *judge) repair() error {
+	for _, e := range j.events {
+		if e.Host != "" && e.For == 0 {
+			j.end(e)
+			j.boot(j.host(e.Host))
+		}
+	}
+
+	for deadline := j.Now() + restWithin; ; {
+		j.releaseFailed()
+		if err := errors.Join(j.Run(time.Second), j.err); err != nil {
+			return fmt.Errorf("after the repair: %w", err)
+		}
+
+		problems := j.findProblems()
+		isDown := func(s *service) bool { return !s.spec.Job && (s.isBroken || !j.isUp(s)) }
+		if i := slices.IndexFunc(j.services, isDown); i >= 0 {
+			problems = append(problems, problem{service: j.services[i], text: "stays down"})
+		}
+
+		switch {
+		case j.waiting > 0 && j.Now() < deadline:
+		case len(problems) == 0 && j.alarms != nil:
+			return j.alarms.checkCleared()
+		case len(problems) == 0:
+			return nil
+		case j.Now() >= deadline:
+			return fmt.Errorf("after the repair, %s %s", problems[0].service.name, problems[0].text)
+		}
+	}
+}
+
+// releaseFailed releases a new version of each service whose last one has failed, as its alarm advises.
+func (j *judge) releaseFailed() {
+	var names []string
+	for _, s := range j.services {
+		if s.isBroken || (len(s.revisions) > 1 && j.hasFailedOnBadHost(s)) {
+			names = append(names, s.name)
+		}
+	}
+	if len(names) > 0 && j.contact() != nil && j.waiting == 0 {
+		j.release("", append(names, application...))
+	}
 }
 
 // weigh turns problems into errors, unless they are known limitations.
@@ -273,11 +367,11 @@ func (j *judge) findProblems() (problems []problem) {
 
 		server, revision := j.serverOf(s)
 		switch r := j.records[s]; {
-		case server == nil || r == nil:
+		case !j.isUp(s) || r == nil:
 			problems = append(problems, problem{s, "stays down", j.findException(s, down)})
 		case !slices.Contains(s.revisions[r.lastGood:], revision):
 			problems = append(problems, problem{s, "has gone back beyond its last good version", ""})
-		case server.isDrained:
+		case !j.takesWork(server):
 			problems = append(problems, problem{s, "stays on a drained host", j.findException(s, undrained)})
 		case j.couldUpdate(s) && revision != s.spec.InstanceDigest():
 			problems = append(problems, problem{s, "stays on an old version", j.findException(s, outdated)})
@@ -321,8 +415,8 @@ func (j *judge) findLongDowntimes() (problems []problem) {
 // budget returns the downtime that all events together may cause a service.
 func (j *judge) budget(s *service) (total time.Duration) {
 	ownTime := stopTime + startTime
-	if s.needsDatabase() {
-		ownTime += startTime // it starts after the database
+	if s.usesDatabase() {
+		ownTime *= 2 // it is also down while the database stops and starts
 	}
 
 	var badHost Role

@@ -39,7 +39,8 @@ var layouts = map[string]layout{
 			"power-cut home, power-cut home for 20s, power-cut next, power-cut next for 20s, power-cut other",
 			"outage home for 8s, outage home for 20s, outage home for 40s, outage next for 8s, outage other for 40s",
 			"cut-link home, cut-link next, cut-link other",
-			"kill-meshd home for 1s, kill-meshd next for 1s, kill-runnerd home for 5s, kill-runnerd next, half-boot home",
+			"kill-meshd home, kill-meshd home for 1s, kill-meshd next, kill-meshd next for 1s",
+			"kill-runnerd home for 5s, kill-runnerd next, half-boot home",
 			"full-disk home, full-disk next, slow-disk home, slow-disk next",
 			"cannot-launch home, cannot-launch next, crash-db home, crash-db next, crash-web home",
 		},
@@ -49,26 +50,50 @@ var layouts = map[string]layout{
 		},
 	},
 	"two-hosts": {
-		options: sim.Options{Cells: 2, Synchronous: true, Witness: true},
-		roles:   []Role{Home, Next},
-		events: []string{
-			"drain home, drain home for 3s, drain next",
-			"reboot home for 30s, reboot next for 30s",
-			"power-cut home, power-cut home for 20s, power-cut next, power-cut next for 20s",
-			"outage home for 8s, outage home for 20s, outage home for 40s, outage next for 8s, outage next for 40s",
-			"cut-link home for 40s, cut-witness home, cut-witness next",
-			"kill-meshd home for 1s, kill-meshd next for 1s, kill-runnerd home for 5s, kill-runnerd next, half-boot home",
-			"full-disk home, full-disk next, slow-disk home, slow-disk next",
-			"cannot-launch home, cannot-launch next, crash-db home, crash-db next, crash-web home",
-		},
-		// Every commit waits for a peer that stores writes, however slowly.
-		hasQuorum: func(c *cluster, h *host, works func(*host) bool) bool {
-			if peers := c.peersOf(h); len(peers) > 0 && peers[0].storesWrites() {
-				return works(peers[0])
-			}
-			return !h.has("outage") && h.CouldGoOnAlone()
-		},
+		options:   sim.Options{Cells: 2, Synchronous: true, Witness: true},
+		roles:     []Role{Home, Next},
+		events:    append([]string{"cut-witness home, cut-witness next"}, pairEvents...),
+		hasQuorum: hasPairQuorum,
 	},
+	"no-witness": {
+		options:   sim.Options{Cells: 2, Synchronous: true},
+		roles:     []Role{Home, Next},
+		events:    pairEvents,
+		hasQuorum: hasPairQuorum,
+	},
+	"one-host": {
+		options: sim.Options{Cells: 1, Synchronous: true},
+		roles:   []Role{Home},
+		events: []string{
+			"drain home, drain home for 3s, reboot home for 30s, power-cut home for 20s",
+			"kill-meshd home, kill-meshd home for 1s, kill-runnerd home for 5s, half-boot home for 40s",
+			"full-disk home for 40s, slow-disk home, cannot-launch home for 40s, crash-db home for 40s, crash-web home for 40s",
+		},
+		hasQuorum: func(*cluster, *host, func(*host) bool) bool { return true },
+	},
+}
+
+var pairEvents = []string{
+	"drain home, drain home for 3s, drain next",
+	"reboot home for 30s, reboot next for 30s",
+	"power-cut home, power-cut home for 20s, power-cut next, power-cut next for 20s",
+	"outage home for 8s, outage home for 20s, outage home for 40s, outage next for 8s, outage next for 40s",
+	"cut-link home for 40s",
+	"kill-meshd home, kill-meshd home for 1s, kill-meshd next, kill-meshd next for 1s",
+	"kill-runnerd home for 5s, kill-runnerd next, half-boot home",
+	"full-disk home, full-disk next, slow-disk home, slow-disk next",
+	"cannot-launch home, cannot-launch next, crash-db home, crash-db next, crash-web home",
+}
+
+func hasPairQuorum(c *cluster, h *host, works func(*host) bool) bool {
+	peers := c.peersOf(h)
+	if slices.ContainsFunc(peers, works) {
+		return true
+	}
+
+	// A sick owner can still hand the casting vote over, unless its tickets are with a witness that the host cannot reach.
+	mayReceiveVote := slices.ContainsFunc(peers, (*host).IsOn) && !h.has("cut-witness")
+	return !h.has("outage") && (mayReceiveVote || h.CouldGoOnAlone())
 }
 
 // Layouts returns the names of the shapes of cluster.

@@ -29,6 +29,15 @@ type service struct {
 	images    []string // of those revisions
 	isBroken  bool     // spec has a program that crashes on every host
 	wasBroken bool     // so has this version or an earlier one
+
+	prerequisites []prerequisite
+}
+
+// prerequisite says that a revision must not start before a dependency has worked.
+type prerequisite struct {
+	revision   uint64
+	dependency *service
+	oldest     int // the first of the dependency's revisions that will do, as an index
 }
 
 // converted holds the result of convert for each project, which all cases share.
@@ -81,6 +90,9 @@ func convert(project string) (services []service, err error) {
 }
 
 func (s *service) hasVolumes() bool { return len(s.spec.Volumes) > 0 }
+
+// usesDatabase reports whether the program is of no use without the database.
+func (s *service) usesDatabase() bool { return s.name == "web" || s.needsDatabase() }
 
 // needsDatabase reports whether the program exits while the database is away.
 func (s *service) needsDatabase() bool { return strings.Contains(s.image, "/bin/needs") }

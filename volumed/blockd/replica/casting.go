@@ -176,7 +176,7 @@ func (c *castingVote) answer(m *pb.Message) {
 	c.repeat(&pb.Message{Type: pb.MsgHeartbeatResp.Enum(), From: m.From, To: m.From, Term: m.Term, Context: m.Context})
 }
 
-// ExcusePeer sets whether the other voter is about to stop. A leader then claims the ticket beforehand, so that no write waits.
+// ExcusePeer sets whether the other voter is about to stop, or is too slow. A leader then claims the ticket beforehand, so that no write waits.
 func (r *Replica) ExcusePeer(isExcused bool) { r.casting.isExcused = isExcused }
 
 // lead is called on each tick of a leader. It claims the ticket if the commits should not wait for the other voters.

@@ -563,7 +563,6 @@ func TestAFullSpareRefusesNoWrite(t *testing.T) {
 
 func TestASpareThatKeepsFailingIsTakenBackLater(t *testing.T) {
 	forPairs(t, noWitness, func(p *pair) {
-		p.isIdle = true
 		var waited time.Duration
 		for range 4 {
 			p.spare.cutOff()

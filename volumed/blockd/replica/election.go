@@ -52,6 +52,7 @@ func (r *Replica) Tick() {
 	}
 
 	r.run(func() error {
+		r.discountStall()
 		r.store.Expedite()
 		if r.starved != nil && !r.writing {
 			r.write(r.starved)
@@ -80,6 +81,35 @@ func (r *Replica) Tick() {
 	if r.device != nil {
 		// Writes that nobody flushes still reach the replicas. The next tick repeats a failed attempt.
 		_, _ = r.device.Flush()
+	}
+}
+
+// discountStall keeps the time in which this replica has not run from counting as the silence of its peers, whose messages
+// may be waiting to be read. Otherwise a sick owner would claim the ticket, and so lock out its healthy spare.
+//
+// Each stall still counts as one tick, so that a replica which keeps stalling notices a dead peer in the end. Leases and
+// promises follow the real clock.
+func (r *Replica) discountStall() {
+	now := r.now()
+	gap := now - max(r.ticked, r.Rest.sent)
+	r.ticked = now
+	if gap <= IdleTickInterval+tickJitter {
+		return
+	}
+
+	postpone := func(instant time.Duration) time.Duration { return min(now, instant+gap-TickInterval) }
+	c := &r.casting
+	if c.failing != 0 {
+		c.failing = postpone(c.failing)
+	}
+	if !r.isLeader() || c.term != r.raft.BasicStatus().GetTerm() {
+		return
+	}
+
+	c.elected = postpone(c.elected)
+	c.advanced = postpone(c.advanced)
+	for id, heard := range r.members.heard {
+		r.members.heard[id] = postpone(heard)
 	}
 }
 

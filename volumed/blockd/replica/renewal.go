@@ -56,7 +56,9 @@ func (n *renewal) spend(ticket store.Ticket) {
 
 // noteClaim is called before each claim. Even one that fails may take the ticket.
 func (n *renewal) noteClaim(ticket store.Ticket) {
-	isRelapse := n.renewed != 0 && n.now()-n.renewed < probationMax && !n.casting.isExcused
+	// The probation suspends the failover. That is worthwhile only for a peer that has made writes wait.
+	hasLagged := n.store.State.Index < n.syncedIndex() && !n.casting.isExcused
+	isRelapse := n.renewed != 0 && n.now()-n.renewed < probationMax && hasLagged
 	switch {
 	case slices.Contains(n.spent, ticket):
 	case n.isLoneVoter():

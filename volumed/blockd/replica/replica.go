@@ -28,6 +28,8 @@ const (
 	TickInterval = 250 * time.Millisecond
 	// IdleTickInterval takes its place while the replica has a leader, and its Status does not change.
 	IdleTickInterval = 2 * TickInterval
+	// tickJitter is how late a tick may be on a healthy host.
+	tickJitter = 50 * time.Millisecond
 	// leaseTime is how long an owner may serve after it sent a heartbeat that a majority answered.
 	leaseTime = 1500 * time.Millisecond
 	// promiseTime is how long a replica withholds its vote after hearing from a leader. It exceeds leaseTime by a
@@ -90,6 +92,8 @@ type Replica struct {
 	promiseEnd time.Duration
 	campaigned time.Duration
 	lease      time.Duration
+	ticked     time.Duration
+	handover   handoverRequest
 
 	members  membership
 	casting  castingVote
@@ -400,6 +404,9 @@ func (r *Replica) step(m *pb.Message) error {
 		_ = r.raft.ForgetLeader() // cannot fail
 	case pb.MsgAppResp, pb.MsgHeartbeatResp:
 		r.members.heard[m.GetFrom()] = r.now()
+	case pb.MsgTransferLeader:
+		r.noteHandoverRequest(m) // Raft would obey at once, although the volume is still mounted
+		return nil
 	case pb.MsgPreVoteResp, pb.MsgVoteResp, pb.MsgTimeoutNow:
 		// These go to Raft as they are. Peers have no reason to send any other type.
 	default:

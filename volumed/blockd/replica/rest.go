@@ -50,7 +50,7 @@ func (rest *Rest) IsPossible() bool {
 		return false
 	}
 	if r.leading() {
-		return r.leaderMayRest()
+		return r.leaderMayRest() && r.requester() == 0
 	}
 
 	heard := r.promiseEnd - promiseTime
