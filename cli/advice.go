@@ -35,9 +35,9 @@ func flagsFor(running *cobra.Command, advice []string) []string {
 
 	// Advice names a workload in full, and then needs no project.
 	namesWorkload := slices.ContainsFunc(rest, func(word string) bool { return word[0] != '-' && word != strings.ToUpper(word) })
-	namesProject := names("-p") || (names("-f") && advice[0] != "logs")
+	namesProject := names("-p PROJECT") || (names("-f") && advice[0] != "logs")
 	isOnProject := isListed("apply up run pull build config convert", advice[0]) ||
-		(isListed("down ps logs exec restart stop start scale kill cp", advice[0]) && !namesWorkload)
+		(isListed("down ps logs exec restart stop start scale kill cp rollback releases", advice[0]) && !namesWorkload)
 
 	files, _ := running.Flags().GetStringArray("file")
 	isCompose := len(files) == 0 || compose.IsFile(files[0]) || running.GroupID == composeGroup

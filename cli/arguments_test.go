@@ -16,7 +16,7 @@ func TestWrongArgumentCountPrintsUsage(t *testing.T) {
 		"get":                 "colloid get: got 0 arguments; usage: colloid get KEY",
 		"get a b":             "colloid get: got 2 arguments; usage: colloid get KEY",
 		"cluster export web":  "colloid cluster export: got 1 argument; usage: colloid cluster export [flags]",
-		"rollback":            "usage: colloid rollback PROJECT",
+		"rollback a 1 2":      "usage: colloid rollback [PROJECT",
 		"image rm":            "usage: colloid images rm IMAGE",
 		"wasm nosuch":         `unknown command "nosuch" for "colloid wasm"`,
 		"connect a b --merge": "usage: colloid connect HOST",

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 )
 
@@ -32,7 +33,7 @@ func spellOutLeadingFlags(arguments []string) []string {
 		}
 
 		name, value, hasValue := strings.Cut(cmp.Or(leadingShorthands[flag], flag), "=")
-		if isListed("--dry-run --compatibility --all-resources --verbose", name) {
+		if isListed("--dry-run --no-ansi --compatibility --all-resources --verbose", name) {
 			moved = append(moved, flag)
 			continue
 		}
@@ -54,6 +55,29 @@ func spellOutLeadingFlags(arguments []string) []string {
 		return arguments
 	}
 	return slices.Concat(kept, rest[:1], moved, rest[1:])
+}
+
+// addComposeFlags adds the global flags of Docker Compose that select no project. Only scripts need them, so the help omits them.
+func addComposeFlags(root *cobra.Command, a *client.App) {
+	setANSI := func(when string) error {
+		if !isListed("never always auto", when) {
+			return errors.New("expected never, always or auto")
+		}
+		a.ANSI = when
+		return nil
+	}
+
+	set := pflag.NewFlagSet("compose", pflag.ContinueOnError)
+	set.Func("ansi", "when to use colours and to redraw lines", setANSI)
+	set.BoolFunc("no-ansi", "like --ansi never", func(string) error { return setANSI("never") })
+	set.Bool("compatibility", false, "apply the limits under deploy, which is the default")
+	set.VisitAll(func(f *pflag.Flag) { f.Hidden = true })
+
+	for _, command := range root.Commands() {
+		if command.GroupID == composeGroup || command.Name() == "version" {
+			command.Flags().AddFlagSet(set)
+		}
+	}
 }
 
 func isListed(list, word string) bool { return slices.Contains(strings.Fields(list), word) }
@@ -89,7 +113,8 @@ var refusedComposeFlags = []struct{ commands, flags, reason string }{
 	{"up", "-w --watch", otherComposeCommands["watch"]},
 	{"up run", "-q --quiet --quiet-build --quiet-pull", "Progress goes to standard error. For a quiet build, first run `colloid build -q`."},
 	{"down", "--rmi", "The hosts remove unused images by themselves. To remove them now, use `colloid images prune`."},
-	{"ps ls stats", "--format --filter --status --no-trunc --orphans", "The fields differ from Docker's. Use -o json, and filter the result."},
+	{"ps", "--no-trunc --orphans", "Output that does not go to a terminal is never shortened, and has all services of the project."},
+	{"ls stats", "--format --filter --no-trunc", "The fields differ from Docker's. Use -o json, and filter the result."},
 	{"stats", "-a --all", "A stopped container uses no resources. List stopped services with `colloid ps -a`."},
 	{"exec run", "-d --detach", "The command ends with its connection. For work in the background, add a service to the Compose file."},
 	{"exec", "--privileged", "No container is privileged. To become the container's root, use -u root."},
@@ -98,7 +123,7 @@ var refusedComposeFlags = []struct{ commands, flags, reason string }{
 	{"run", "-v --volume", "The container runs on a host, which lacks this machine's files. Use standard input and output, or `colloid cp`."},
 	{"run", "--name -l --label", "A one-off container has a generated name and no labels."},
 	{"run", "--cap-add --cap-drop --env-from-file", "Set this in the Compose file, or in a second file that you add with -f."},
-	{"run kill", "--remove-orphans", "Only `colloid up` and `colloid down` delete services."},
+	{"kill", "--remove-orphans", "Only `colloid up` and `colloid down` delete services."},
 	{"cp", "--all", "Copy to one container at a time, with --index."},
 	{"pull", "--policy", "This command always looks up the tags. `colloid up` looks up the missing ones."},
 	{"build", "--push", otherComposeCommands["push"]},
@@ -108,9 +133,9 @@ var refusedComposeFlags = []struct{ commands, flags, reason string }{
 	{"config", "--no-interpolate --no-normalize --no-consistency --no-path-resolution --no-env-resolution --variables --environment --models",
 		"This command prints the project only as it would be deployed."},
 	{"", "--dry-run", "To preview a deploy, use `colloid up --dry-run`."},
-	{"", "--ansi --progress", "Output that does not go to a terminal is always plain. To turn off colours, set NO_COLOR=1."},
+	{"", "--progress", "Output that does not go to a terminal is always plain. On a terminal, use --ansi never."},
 	{"", "--parallel", "Each host decides how much it does at a time."},
-	{"", "--compatibility --all-resources", "Leave it out. The limits under deploy always apply, and unused volumes are never created."},
+	{"", "--all-resources", "Leave it out. Unused volumes are never created."},
 }
 
 // refuseComposeFlag returns the reason for a parse error that a habit from Docker Compose has caused, or nil.

@@ -80,7 +80,7 @@ func TestCommandsWithoutNamesActOnTheProject(t *testing.T) {
 		h.hosts.Adjust = func(s *api.Status) { s.Workloads[len(s.Workloads)-1].Image = "example/web:1" }
 	})
 	h.expect("-p blog up -d", exit.OK)
-	if listed := h.expect("ps", exit.OK, "shop-web/0", "/web:1", " UP "); strings.Contains(listed, "blog") {
+	if listed := h.expect("ps", exit.OK, "shop-web/0", "/web:1", " Up "); strings.Contains(listed, "blog") {
 		t.Errorf("ps lists another project:\n%s", listed)
 	}
 
@@ -205,7 +205,7 @@ func TestHabitsThatCannotWorkAreRefusedWithTheReason(t *testing.T) {
 		"down --timeout 30": "stop_grace_period",
 		"run -p 80:80 web":  "port-forward",
 		"up --pull":         "needs an argument",
-		"up --pull never":   "always or missing",
+		"up --pull often":   "always, missing or never",
 		"--dry-run down":    "up --dry-run",
 		"-f x.yaml pause":   "no equivalent",
 		"rm -fsv web":       "colloid down",

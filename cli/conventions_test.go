@@ -58,7 +58,7 @@ func TestOneSpellingForOneMeaning(t *testing.T) {
 
 func TestWordsOfOtherToolsSuggestOurs(t *testing.T) {
 	for typed, want := range map[string]string{
-		"deploy": "apply", "destroy": "delete", "nodes": "cells", "inspect web": "get", "drain one": "cells drain",
+		"deploy": "up", "destroy": "delete", "nodes": "cells", "inspect web": "get", "drain one": "cells drain",
 		"login": "images login", "netcheck": "network check",
 	} {
 		clitest.Run("", nil, strings.Fields(typed)...).ExpectError(t, exit.Usage, "did you mean `colloid "+want+"`")

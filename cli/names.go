@@ -30,7 +30,7 @@ var Synonyms = map[string]string{
 	"container":  "ps",
 	"containers": "ps",
 	"cordon":     "cells drain",
-	"deploy":     "apply",
+	"deploy":     "up",
 	"describe":   "explain",
 	"destroy":    "delete",
 	"diff":       "up --dry-run",
@@ -50,9 +50,9 @@ var Synonyms = map[string]string{
 	"undo":       "rollback",
 	"services":   "ps",
 	"shell":      "exec",
-	"stack":      "apply",
+	"stack":      "up",
 	"swarm":      "init",
-	"update":     "apply",
+	"update":     "up",
 }
 
 // suggestCommands returns what the operator may have meant by a word that is no subcommand of parent: a synonym, else

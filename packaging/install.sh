@@ -134,6 +134,8 @@ To install that version on purpose, use the install.sh of its own release."
 			fail "checksum mismatch for $package; nothing was installed"
 		set -- "$@" "$package"
 	done
+	is_new=yes
+	[ ! -e /var/lib/colloid/.installed ] || is_new=
 	cd "$work"
 	case $format in
 	deb)
@@ -144,7 +146,9 @@ To install that version on purpose, use the install.sh of its own release."
 	rpm) rpm -U --nosignature --oldpackage --replacepkgs "$@" ;;
 	*) for package; do install_archive "$package"; done ;;
 	esac
-	echo "Installed $*. Next: colloid doctor"
+	echo "Installed $*."
+	[ -z "$is_new" ] || echo "If this is your first host, set it up with: colloid init localhost
+To add it to a cluster, run this on the machine that has the cluster's keys: colloid cells add root@HOST"
 }
 
 main "$@"

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
@@ -115,8 +116,10 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 		Shim: backend.LoadProcess(filepath.Join(directory, shim.FileShim)), Groups: s.options.Groups}
 	gone := &runnerpb.Instance{Id: id.Message(), State: runnerpb.InstanceState_INSTANCE_GONE,
 		ExitCode: shim.UnknownCode, Reason: "the host was restarted"}
+
+	var spec *workload.Spec
 	if i != nil {
-		gone.Key, r.Group = i.key, i.group
+		gone.Key, r.Group, spec = i.key, i.group, i.spec
 	}
 
 	if r.Process.Alive() { // the record is corrupt, but the workload still runs
@@ -124,7 +127,7 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 		r.Kill()
 	}
 
-	_, done := s.dispose(id, gone.Key, r)
+	_, done := s.dispose(id, gone.Key, spec, r)
 	s.awaitCleanup(done)
 	s.announceGone(gone)
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/logs"
 )
@@ -42,8 +43,8 @@ func (s *Supervisor) removeGroup(r backend.Run) {
 }
 
 // dispose removes all that is left of an instance whose processes have been killed. It returns at once. The exit code is
-// sent as soon as it is known, and done is closed when the instance's directory is gone.
-func (s *Supervisor) dispose(id InstanceID, key string, r backend.Run) (exitCode <-chan int, done <-chan struct{}) {
+// sent as soon as it is known, and done is closed when the instance's directory is gone. spec may be nil.
+func (s *Supervisor) dispose(id InstanceID, key string, spec *workload.Spec, r backend.Run) (exitCode <-chan int, done <-chan struct{}) {
 	code := make(chan int, 1)
 	r.Release = s.removeGroup // the rest follows below
 
@@ -58,7 +59,7 @@ func (s *Supervisor) dispose(id InstanceID, key string, r backend.Run) (exitCode
 		} else {
 			s.removeGroup(r)
 		}
-		logs.Retain(s.options.Directory, key, id.Digest, r.Directory)
+		logs.Retain(s.options.Directory, key, id.Digest, logs.ContainerOf(spec, id.Slot), r.Directory)
 	})
 
 	return code, s.cleanups.Go(r.Directory, func() error {

@@ -67,7 +67,7 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 	id, epoch, r, over := i.id, i.epoch, s.runOf(i), i.launchOver
 
 	// The directory passes to the clean-up. An instance that never had it has never started anything.
-	key, hasFiles := i.key, i.ownsDirectory
+	key, spec, hasFiles := i.key, i.spec, i.ownsDirectory
 	i.ownsDirectory = false
 
 	go func() {
@@ -93,7 +93,7 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 		}
 
 		r.End(grace, forceStop)
-		exitCode, done := s.dispose(id, key, r)
+		exitCode, done := s.dispose(id, key, spec, r)
 		s.awaitCleanup(done)
 		s.report(id, epoch, func(i *instance) { s.stopEnded(i, exitCode) })
 	}()

@@ -100,7 +100,7 @@ func (v *verifier) withAdmins(p *policy.Policy) *policy.Policy {
 	extended.Operators = slices.Clone(p.Operators)
 	for _, o := range v.trustStore.Operators() {
 		if o.Role == trust.RoleAdmin {
-			extended.Operators = append(extended.Operators, policy.Operator{Name: o.Name, Key: o.Key[:]})
+			extended.Operators = slices.Insert(extended.Operators, 0, policy.Operator{Name: o.Name, Key: o.Key[:]})
 		}
 	}
 	return &extended

@@ -376,7 +376,7 @@ func (i *instance) likelyCauses() (text string) {
 		text += "; it runs without " + strings.Join(dropped, ", ") + ", which Colloid never grants"
 	}
 	if i.hasRootPath {
-		text += "; it cannot use mounted files that belong to the host's root, and `colloid apply` prints the remedy"
+		text += "; it cannot use mounted files that belong to the host's root, and `colloid up` prints the remedy"
 	}
 	return text
 }

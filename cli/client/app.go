@@ -46,6 +46,7 @@ type App struct {
 	Socket  string         // --socket
 	SSH     string         // --ssh
 	Context string         // --context
+	ANSI    string         // --ansi
 	// Local is set for commands that act on this host, and so ignore the current context.
 	Local bool
 	// CatchesUp makes the first connection to a cell bring it up to date with its peers.
@@ -78,6 +79,11 @@ type App struct {
 	hasDeclined   bool                // see askOnce
 	said          sync.Map            // see TalkOnce
 	showsProgress atomic.Bool         // the last line of the terminal is that of a Progress
+}
+
+// UsesANSI reports whether output to w may have colours, and may redraw lines.
+func (a *App) UsesANSI(w io.Writer) bool {
+	return a.ANSI == "always" || (a.ANSI != "never" && output.IsTerminal(w))
 }
 
 // Advise returns a message whose commands act on the same files, project and cluster as this run. All diagnostics, errors and

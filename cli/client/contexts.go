@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/cli/client/ssh"
@@ -43,6 +44,37 @@ type Context struct {
 	Packages string `json:"packages,omitempty"`
 	// PackagesKey is the OpenSSH public key that must have signed the packages at a URL.
 	PackagesKey string `json:"packages_key,omitempty"`
+	// Local is set if the operator works on one of the hosts, which then needs no SSH.
+	Local LocalHost `json:"local,omitzero"`
+}
+
+// LocalHost says which host of a context is the operator's own machine.
+type LocalHost struct {
+	Host string `json:"host"` // as in its destination
+	// Machine is that host's machine ID. A copy of the context must not make another machine run the host's commands.
+	Machine string `json:"machine"`
+}
+
+// MachineID returns the machine-id(5) of this machine, or "".
+func MachineID() string {
+	text, _ := os.ReadFile("/etc/machine-id")
+	return strings.TrimSpace(string(text))
+}
+
+// IsLocal reports whether a destination is this machine. c may be nil.
+func (c *Context) IsLocal(d ssh.Destination) bool {
+	if c == nil || c.Local.Machine == "" {
+		return false
+	}
+	return d.Host == c.Local.Host && d.Port == 0 && c.Local.Machine == MachineID()
+}
+
+// Reach returns the destination on which to start the commands for a host.
+func (a *App) Reach(d ssh.Destination) ssh.Destination {
+	if target, _ := a.Target(); target.IsLocal(d) {
+		return d.Locally()
+	}
+	return d
 }
 
 // Contexts is the content of contexts.json in the operator's configuration directory.

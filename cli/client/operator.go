@@ -5,6 +5,7 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -69,7 +70,7 @@ func OperatorKey(a *App) (ed25519.PrivateKey, error) {
 func ReadKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
 	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, exit.Errorf(exit.Usage, "no %s at %s: %s", kind, path, remedy)
+		return nil, &exit.Error{Code: exit.Usage, Lines: []string{fmt.Sprintf("no %s at %s: %s", kind, path, remedy)}, Cause: err}
 	}
 	if err != nil {
 		return nil, exit.Errorf(exit.Usage, "%w", err)

@@ -119,7 +119,7 @@ func (w *peers) get(index int, timeout time.Duration) *Session {
 // logIn sends a session on a host, or nil.
 func (w *peers) logIn(destination ssh.Destination, arrivals chan<- *Session) {
 	var s *Session
-	l, err := w.app.connect(destination, destination.Start, w.target.Cluster)
+	l, err := w.app.connect(destination, ssh.Destination.Start, w.target.Cluster)
 	if err == nil {
 		s, _ = w.app.sessionOn(l)
 	}

@@ -76,7 +76,7 @@ func (p *Progress) Show(done, total uint64) {
 
 	line := output.Printable(p.Label) + describeProgress(done, total, rate)
 	switch {
-	case output.IsTerminal(p.app.Errors):
+	case p.app.UsesANSI(p.app.Errors):
 		if width := output.WidthOf(p.app.Errors); width > 1 {
 			line = fmt.Sprintf("%.*s", width-1, line) // a line that wraps cannot be redrawn
 		}

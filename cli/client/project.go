@@ -24,9 +24,14 @@ type ProjectFlags struct {
 	Name, Directory           string
 }
 
-// namesProject reports whether the operator has chosen the project, and not left that to the working directory.
-func (f ProjectFlags) namesProject() bool {
+// NamesProject reports whether the operator has chosen the project, and not left that to the working directory.
+func (f ProjectFlags) NamesProject() bool {
 	return len(f.Files) > 0 || f.Name != "" || f.Directory != ""
+}
+
+// HasOnlyName reports whether -p alone selects the project. The file in the working directory may then be that of another.
+func (f ProjectFlags) HasOnlyName() bool {
+	return f.Name != "" && len(f.Files) == 0 && f.Directory == ""
 }
 
 // ProjectDirectoryHelp describes --project-directory.
@@ -49,7 +54,7 @@ func (a *App) InProject(command *cobra.Command) *cobra.Command {
 	run := command.RunE
 	command.RunE = func(command *cobra.Command, arguments []string) error {
 		a.project.hasFlags = true
-		if a.Project.namesProject() || len(a.Project.EnvFiles) > 0 {
+		if a.Project.NamesProject() || len(a.Project.EnvFiles) > 0 {
 			if _, err := a.LocalProject(); err != nil {
 				return err
 			}
@@ -207,7 +212,7 @@ func (s *Session) Qualify(name string) string {
 		return full
 	case project.File.Defines(name):
 		return name
-	case s.App.Project.namesProject() || s.isMember(project.Name, full): // the file may have had that service earlier
+	case s.App.Project.NamesProject() || s.isMember(project.Name, full): // the file may have had that service earlier
 		return full
 	}
 	return name
@@ -313,9 +318,8 @@ func NotDeployed(project string) error {
 }
 
 // IsEnabled reports whether a member of the selected project is a service of an enabled profile. All are if the project was
-// selected only by its name, because the file in the working directory may then be that of another project.
+// selected only by its name.
 func (a *App) IsEnabled(key string) bool {
 	project, _ := a.LocalProject()
-	hasOnlyName := a.Project.Name != "" && len(a.Project.Files) == 0
-	return project.File == nil || hasOnlyName || project.File.ServiceOf(NameOf(key)) != ""
+	return project.File == nil || a.Project.HasOnlyName() || project.File.ServiceOf(NameOf(key)) != ""
 }

@@ -163,7 +163,7 @@ func (a *App) chooseCell(target *Context) (*link, error) {
 func (a *App) firstCell(target *Context) (chosen *link, failed []ssh.Destination, err error) {
 	var failures []string
 	for _, destination := range target.Cells {
-		l, err := a.connect(destination, destination.Start, target.Cluster)
+		l, err := a.connect(destination, ssh.Destination.Start, target.Cluster)
 		if err == nil {
 			err = a.noteID(target, destination, l.self.ID)
 		}
@@ -263,7 +263,7 @@ func (a *App) amend(target *Context, change func(*Context)) {
 
 // DialCell opens a session on one remote cell, whatever the selected cluster is.
 func (a *App) DialCell(destination ssh.Destination) (*Session, error) {
-	l, err := a.connect(destination, destination.StartFresh, "")
+	l, err := a.connect(destination, ssh.Destination.StartFresh, "")
 	var s *Session
 	if err == nil {
 		s, err = a.sessionOn(l)
@@ -275,8 +275,11 @@ func (a *App) DialCell(destination ssh.Destination) (*Session, error) {
 	return s, nil
 }
 
+// A starter is ssh.Destination.Start or StartFresh.
+type starter func(ssh.Destination, ...string) (*ssh.Process, error)
+
 // connect logs in to a host and checks that its cell answers and, unless cluster is empty, belongs to that cluster.
-func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.Process, error), cluster string) (*link, error) {
+func (a *App) connect(destination ssh.Destination, start starter, cluster string) (*link, error) {
 	connection, err := a.startRelay(destination, start)
 	if err != nil {
 		return nil, err
@@ -295,7 +298,7 @@ func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.P
 	return l, nil
 }
 
-func (a *App) startRelay(destination ssh.Destination, start func(...string) (*ssh.Process, error)) (*relay.Client, error) {
+func (a *App) startRelay(destination ssh.Destination, start starter) (*relay.Client, error) {
 	if a.Relay != nil {
 		pipe, err := a.Relay(destination)
 		if err != nil {
@@ -306,7 +309,14 @@ func (a *App) startRelay(destination ssh.Destination, start func(...string) (*ss
 		return relay.NewClient(pipe)
 	}
 
-	process, err := start("colloid", "relay")
+	// A local user has the groups that `colloid init` has given it only after the next login.
+	reached, words := a.Reach(destination), []string{"colloid", "relay"}
+	if reached != destination && !a.Root {
+		const script = `id -nG | grep -qw "$0" || set -- sudo -n "$@"; exec "$@"`
+		words = append([]string{"sh", "-c", script, api.GroupWrite}, words...)
+	}
+
+	process, err := start(reached, words...)
 	if err != nil {
 		return nil, err
 	}

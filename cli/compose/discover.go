@@ -11,16 +11,11 @@ import (
 // DefaultFiles returns the files that docker compose reads without -f: those in COMPOSE_FILE, or else the Compose file
 // of the project directory and its override file. It does not search parent directories, and returns nil if there is none.
 func DefaultFiles(o Options) ([]string, error) {
-	exists := func(name string) bool {
-		_, err := os.Stat(filepath.Join(o.Directory, name))
-		return err == nil
-	}
-
 	admit := (&Project{files: o.Sources}).admitNamed(o)
 	steps := []cli.ProjectOptionsFn{
 		cli.WithWorkingDirectory(o.Directory), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...), admit, cli.WithDotEnv, cli.WithConfigFileEnv,
 	}
-	if slices.ContainsFunc(cli.DefaultFileNames, exists) {
+	if HasDefaultFile(o.Directory) {
 		steps = append(steps, cli.WithDefaultConfigPath)
 	} else if os.Getenv("COMPOSE_FILE") == "" {
 		return nil, nil // a .env file here is not ours to read
@@ -32,6 +27,11 @@ func DefaultFiles(o Options) ([]string, error) {
 	}
 
 	return options.ConfigPaths, nil
+}
+
+// HasDefaultFile reports whether a directory has a file that Docker Compose would find by itself.
+func HasDefaultFile(directory string) bool {
+	return slices.ContainsFunc(cli.DefaultFileNames, func(name string) bool { return isFile(filepath.Join(directory, name)) })
 }
 
 // WithOverride returns a Compose file and, if Docker Compose would find that file by itself, its override file.

@@ -291,9 +291,9 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 	case isMissing:
 		return fmt.Errorf("%s does not exist on this machine; create it or, if it is data that starts empty, %s", source, replicate)
 	case m.ReadOnly:
-		s.note(m.Target, "%s is sent to %s as a copy, which each apply updates\n  Copies do not keep their modification times.", source, m.Target)
+		s.note(m.Target, "%s is sent to %s as a copy, which each deploy updates\n  Copies do not keep their modification times.", source, m.Target)
 	default:
-		s.warn("volumes", "%s is sent as a copy, which each apply updates, and %s IS READ-ONLY; add :ro to confirm or, "+
+		s.warn("volumes", "%s is sent as a copy, which each deploy updates, and %s IS READ-ONLY; add :ro to confirm or, "+
 			"if the service writes to it, %s", source, m.Target, replicate)
 	}
 

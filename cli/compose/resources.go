@@ -2,9 +2,14 @@ package compose
 
 import (
 	"cmp"
+	"maps"
+	"os"
 	"slices"
 
 	"github.com/compose-spec/compose-go/v2/types"
+
+	"colloid.net/cli/filetree"
+	"colloid.net/internal/workload"
 )
 
 // Resource is a volume or a network that a service uses.
@@ -27,7 +32,8 @@ func (p *Project) Volumes() (all []Resource) {
 		declared[r.Name] = r
 	}
 
-	for _, s := range p.sketch() {
+	for _, service := range sorted(p.model.Services) {
+		s := p.sketch(p.model.Services[service], p.files.WithoutConsent())
 		for _, name := range s.volumes {
 			r := cmp.Or(declared[name], Resource{Name: name})
 			if s.native()["group"] == nil && !slices.Contains(all, r) {
@@ -46,15 +52,68 @@ func (p *Project) Networks() (all []Resource) {
 	return all
 }
 
-// sketch translates the enabled services without a question, and discards all problems.
-func (p *Project) sketch() (all []*service) {
-	scratch := &Project{Name: p.Name, Used: map[string]bool{}, model: p.model, files: p.files.WithoutConsent(), absolute: p.absolute}
+// sketch translates a service, and leaves out the keys that have problems.
+func (p *Project) sketch(config types.ServiceConfig, files *filetree.Project) *service {
+	scratch := &Project{Name: p.Name, Spelling: p.Spelling, Used: map[string]bool{}, model: p.model, files: files, absolute: p.absolute}
 	scratch.readRules()
 
-	for _, name := range sorted(p.model.Services) {
-		s := &service{ServiceConfig: p.model.Services[name], project: scratch}
-		s.translate()
-		all = append(all, s)
+	s := &service{ServiceConfig: config, project: scratch}
+	s.translate()
+	return s
+}
+
+// Sketch returns the service with a workload name, in any profile, as far as it can be converted. That shows which local files it
+// mounts, but must not be deployed. ok is false if there is no result.
+func (p *Project) Sketch(name string) (_ workload.Block, ok bool) {
+	for service, config := range p.model.AllServices() {
+		if p.WorkloadName(service) != name {
+			continue
+		}
+
+		s := p.sketch(config, p.files)
+		s.extend()
+		if blocks, err := workload.Parse(p.file, []byte(s.text())); err == nil {
+			return blocks[0], true
+		}
 	}
-	return all
+	return workload.Block{}, false
+}
+
+// WorksWithout reports whether the project would still load and build if a data directory were missing.
+func (p *Project) WorksWithout(directory string) bool {
+	needed := slices.Clone(p.inputs)
+	for _, m := range p.binds() {
+		if info, err := os.Stat(m.Source); !mayBeMissing(m) || (err == nil && !info.IsDir()) {
+			needed = append(needed, m.Source)
+		}
+	}
+	for _, config := range p.model.Configs {
+		needed = append(needed, config.File)
+	}
+	for _, secret := range p.model.Secrets {
+		needed = append(needed, secret.File)
+	}
+
+	var contexts []string
+	for _, s := range p.model.AllServices() {
+		needed = append(needed, s.LabelFiles...)
+		for _, file := range s.EnvFiles {
+			needed = append(needed, file.Path)
+		}
+		if s.Build != nil {
+			needed = append(needed, beside(s.Build.Context, s.Build.Dockerfile))
+			contexts = slices.AppendSeq(append(contexts, s.Build.Context), maps.Values(s.Build.AdditionalContexts))
+		}
+	}
+
+	isInside := func(path string) bool { return path != "" && filetree.Contains(directory, path) }
+	overlaps := func(path string) bool { return isInside(path) || filetree.Contains(path, directory) }
+	return !slices.ContainsFunc(needed, isInside) && !slices.ContainsFunc(contexts, overlaps)
+}
+
+// SplitCommand splits a command line into words, as Compose does for `entrypoint`. The result is not nil.
+func SplitCommand(line string) ([]string, error) {
+	var words types.ShellCommand
+	err := words.DecodeMapstructure(line)
+	return append([]string{}, words...), err
 }

@@ -90,6 +90,7 @@ type references struct {
 	input   []byte // of the file "-"
 
 	isChecked bool
+	followed  []string // the files that were found
 	err       error
 }
 
@@ -151,6 +152,7 @@ func (r *references) follow(file string, s scope) error {
 		return fmt.Errorf("%s: include and extends are nested more than %d deep", file, depthMax)
 	}
 	s.parents = append(slices.Clone(s.parents), identity)
+	r.followed = append(r.followed, file)
 
 	text, err := r.read(file)
 	if err != nil {
@@ -316,6 +318,7 @@ func (r *references) followInclude(include types.IncludeConfig, s scope) error {
 		return err
 	}
 
+	r.followed = append(r.followed, envFiles...)
 	inner.variables = s.variables.Clone().Merge(variables)
 	for _, file := range files {
 		if err := r.follow(file, inner); err != nil {

@@ -27,6 +27,7 @@ type Deployment struct {
 	Commit     string
 	File       string // a file whose git repository has the commit, or ""
 
+	Filled    []*volumes.Fill // see volumes.Filler
 	Steps     []*plan.Step
 	removed   []string // keys that the command deletes
 	Status    *api.Status
@@ -47,6 +48,12 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 
 	var c *Change
 	var filler *volumes.Filler
+	defer func() {
+		if filler != nil {
+			d.Filled = filler.Filled
+		}
+	}()
+
 	err := s.Atomically(func() (err error) {
 		c, filler, err = d.review(ctx, s, goal)
 		if err != nil {

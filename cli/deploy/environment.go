@@ -23,6 +23,12 @@ func digestEnvironment(s *client.Session, d plan.Desired) (err error) {
 	return s.Explain(d.Key, err)
 }
 
+// HasEnvironment reports whether a spec has the digest of some encoded secrets and files. It sends none of them.
+func HasEnvironment(s *client.Session, key string, spec *workload.Spec, environment []byte) (bool, error) {
+	digest, err := askDigest(s, plan.Desired{Key: key, Environment: environment})
+	return digest == spec.EnvironmentDigest, err
+}
+
 // askDigest computes the digest with a key from one host. A false key yields a digest that matches no content at all.
 func askDigest(host *client.Session, d plan.Desired) ([32]byte, error) {
 	if d.Base != [32]byte{} { // only the hosts have that content

@@ -158,7 +158,8 @@ func outcomeOf(status *api.Status, release *api.Release) api.ReleaseOutcome {
 			continue
 		}
 
-		wasReady := w.Good && w.Desired == "" && w.State != api.WorkloadStalled
+		isProven := w.Good || (w.WasGood && !spec.Job) // a new container is no new version
+		wasReady := isProven && w.Desired == "" && w.State != api.WorkloadStalled
 		hasPassed := isComplete(w) || wasReady
 		switch {
 		case hasPassed && isUnanswered(status, w):

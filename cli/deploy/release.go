@@ -20,6 +20,7 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
 )
 
 // begin stores how the current releases have fared and snapshots their data, both of which the writes will hide.
@@ -90,7 +91,7 @@ func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History
 	}
 
 	d.ids[h.Project] = newReleaseID()
-	failures := volumes.SnapshotBeforeRelease(ctx, s, d.Status, slices.Compact(names), h.EndingLabel(d.ids[h.Project]))
+	_, failures := volumes.SnapshotBefore(ctx, s, d.Status, slices.Compact(names), volumepb.ReasonBeforeRelease, h.EndingLabel(d.ids[h.Project]))
 	if len(failures) == 0 {
 		return
 	}
@@ -100,6 +101,31 @@ func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History
 	for _, err := range failures {
 		s.App.Talk("  %v", err)
 	}
+}
+
+// SnapshotBeforeRun saves the data of a project before a one-off job runs the image of its next release. Such a job is usually
+// a migration, and the release's own snapshots would come too late. As for a release, a failure only warns.
+func SnapshotBeforeRun(ctx context.Context, s *client.Session, project string) error {
+	h, err := client.AskAny(s, func(host *client.Session) (*History, error) {
+		status, err := host.Status(false)
+		if err != nil {
+			return nil, err
+		}
+		return ReadHistory(host, status, project)
+	})
+	if err != nil {
+		return err
+	}
+
+	last, failures := volumes.SnapshotBefore(ctx, s, h.Status, h.VolumesOf(h.Stored), volumepb.ReasonBeforeRun, h.EndingLabel(newReleaseID()))
+	for _, err := range failures {
+		s.App.Talk("warning: no restore may be able to undo this job, because a snapshot has failed: %v", err)
+	}
+	if len(failures) == 0 && !last.IsZero() {
+		s.App.Talk("the job runs a new image, so the volumes of %s were saved first\n  To undo the job, run `%s`.",
+			project, cmdline.Format("colloid restore %s --at %s", project, last.Format(time.RFC3339Nano)))
+	}
+	return ctx.Err()
 }
 
 func newReleaseID() string { return fmt.Sprintf("%016x", rand.Uint64()) }
@@ -148,8 +174,7 @@ func noteRelease(a *client.App, project string, release api.Release, isNew bool)
 func (d *Deployment) changesOf(h *History) (changes []string) {
 	nameOf := func(key string) string { return strings.TrimPrefix(client.NameOf(key), h.Project+"-") }
 	for _, st := range d.Steps {
-		isChanged := st.Result != plan.Unchanged && st.Result != plan.Retried
-		if isChanged && ProjectOf(st.Key, st.Spec.Project) == h.Project {
+		if st.IsNewVersion() && ProjectOf(st.Key, st.Spec.Project) == h.Project {
 			changes = append(changes, nameOf(st.Key))
 		}
 	}

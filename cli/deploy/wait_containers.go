@@ -106,11 +106,19 @@ func (w *waiter) checkCanRun(ctx context.Context, status *api.Status, now *api.W
 
 	for _, suspect := range suspects {
 		w.progress[suspect.Key] = cmp.Or(w.progress[suspect.Key], new(progress))
-		if w.progress[suspect.Key].failed(suspect) {
+		if w.progress[suspect.Key].failed(suspect) || cannotLaunch(suspect) {
 			return w.failure(ctx, suspect, describeState(status, suspect))
 		}
 	}
 	return nil
+}
+
+// cannotLaunch reports whether a host has repeatedly failed to start a process, as it does if the image lacks the program.
+func cannotLaunch(w *api.WorkloadStatus) bool {
+	return slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool {
+		hasNeverRun := i.State == api.InstanceBackoff && i.Started.IsZero()
+		return i.Digest == w.Digest && hasNeverRun && i.Restarts >= 2
+	})
 }
 
 // warnOfContainers names the containers that have already failed, and those whose stop no host can confirm.

@@ -24,6 +24,7 @@ type versionDocument struct {
 // VersionCommand returns `colloid version`.
 func VersionCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
+	var short bool
 	command := &cobra.Command{
 		Use:     "version",
 		Hidden:  true, // the help lists --version
@@ -31,6 +32,11 @@ func VersionCommand(a *client.App) *cobra.Command {
 		Example: "  colloid version",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
+			if short {
+				a.Data("%s", version.String())
+				return nil
+			}
+
 			document := versionDocument{Version: version.String(), Go: runtime.Version(),
 				Platform: runtime.GOOS + "/" + runtime.GOARCH}
 			s, silence := a.Dial()
@@ -64,5 +70,7 @@ func VersionCommand(a *client.App) *cobra.Command {
 	}
 
 	format.Register(command, versionDocument{})
+	command.Flags().BoolVar(&short, "short", false, "print only the client's version")
+	command.MarkFlagsMutuallyExclusive("short", "output")
 	return command
 }

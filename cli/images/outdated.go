@@ -35,7 +35,7 @@ func imageOutdated(a *client.App) *cobra.Command {
 		Use:   "outdated",
 		Short: "List the workloads whose image tag now points to another image",
 		Long: `Compares the image of each workload, in all projects, with the image that its tag names in the registry now. It changes
-nothing, and Docker Hub does not count its requests as pulls. To update a project, run "colloid apply --pull" beside its file.
+nothing, and Docker Hub does not count its requests as pulls. To update a project, run "colloid up -d --pull always" beside its file.
 If the file pins a digest, change that digest instead.
 
 It does not look for other tags, such as 1.28 for 1.27. It skips images that were pushed or loaded.

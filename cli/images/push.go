@@ -46,7 +46,7 @@ need no registry: once a workload uses the image, three hosts keep a copy, and b
 built for the host's architecture.
 
 Your machine remembers which image you pushed under each name. To deploy that image to every workload that uses the
-name, run "colloid apply --pull". Without --pull, only new workloads and those with a changed image line get it, and
+name, run "colloid up -d --pull always". Without --pull, only new workloads and those with a changed image line get it, and
 only if their Compose project does not use that name yet.`,
 		Example: "  colloid images push web:1.4",
 		Args:    cobra.MinimumNArgs(1),

@@ -15,7 +15,7 @@ import (
 )
 
 // KillCommand returns `colloid kill`.
-func KillCommand(a *client.App) *cobra.Command {
+func KillCommand(a *client.App, check LocalFileCheck) *cobra.Command {
 	var typed string
 	command := &cobra.Command{
 		Use:   "kill -s SIGNAL [SERVICE...]",
@@ -34,6 +34,9 @@ must allow this, as for "colloid exec". To end a service, use "colloid stop".`,
 			var replicas []client.Replica
 			err = a.With(func(s *client.Session) error {
 				replicas, err = startedReplicas(s, services)
+				for _, r := range replicas {
+					check(s, []string{r.Key}, nil)
+				}
 				return err
 			})
 			if err != nil {

@@ -47,7 +47,6 @@ func (f *Follower) Attach(ctx context.Context, a *client.App, since time.Time) e
 	f.Reference.Index = -1
 	f.Tail = -1
 	f.Follow = true
-	f.untilExit = true
 	return Show(ctx, a, f)
 }
 
@@ -56,7 +55,6 @@ type Follower struct {
 	Reference          client.Reference
 	Names              []string // used if Reference names no workload; without any, the selected project is shown
 	Follow             bool
-	untilExit          bool
 	noColour, noPrefix bool
 	Since              int64 // Unix milliseconds
 	Tail               int
@@ -298,6 +296,7 @@ func (f *Follower) say(format string, arguments ...any) {
 func (f *Follower) open(s *source) {
 	request := s.replica.Request()
 	request.Previous = f.Previous
+	request.WholeContainer = !f.History && !f.Previous && !s.fresh // otherwise the earlier lines come from another source
 	request.Follow, request.SinceUnixMilliseconds = f.Follow && !s.retained, uint64(f.Since)
 	if s.retained {
 		request.History = true

@@ -38,7 +38,7 @@ func newLogPrinter(a *client.App, timestamps bool) logPrinter {
 	terminal := output.IsTerminal(a.Output)
 	return logPrinter{
 		app: a, timestamps: timestamps, terminal: terminal, colours: map[client.Instance]int{},
-		colour: terminal && a.Variable("NO_COLOR") == "" && a.Variable("TERM") != "dumb",
+		colour: a.UsesANSI(a.Output) && a.Variable("NO_COLOR") == "" && a.Variable("TERM") != "dumb",
 	}
 }
 

@@ -46,9 +46,10 @@ func (f *Follower) refresh() bool {
 	hadExited := f.haveExited
 	f.haveExited = !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
 		isOver := w.State == api.WorkloadEnded || w.State == api.WorkloadFailed || (w.Replicas == 0 && len(w.Instances) == 0)
+		isOver = isOver && w.Project != "" && !w.Restoring // as under Docker Compose
 		return !isOver && slices.Contains(f.keys, w.Key)
 	})
-	return f.untilExit && hadExited && f.haveExited && f.allPresent()
+	return hadExited && f.haveExited && f.allPresent()
 }
 
 // wanted returns the replicas to follow.

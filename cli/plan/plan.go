@@ -126,6 +126,19 @@ func FindStep(steps []*Step, name string) *Step {
 	return steps[at]
 }
 
+// IsNewVersion reports whether a step changes a definition or runs a job again. Merely starting a service, also in a new
+// container, does neither.
+func (st *Step) IsNewVersion() bool {
+	if !st.Result.IsWrite() || st.Result == Retried {
+		return false
+	}
+
+	count := func(spec *workload.Spec) uint16 { return max(spec.Replicas, spec.StoppedReplicas) }
+	isScaled := slices.ContainsFunc(st.previous, func(old revision) bool { return count(old.Spec) != count(st.Spec) })
+	runsJob := st.Spec.Job && st.Spec.Schedule == "" && st.Spec.Replicas > 0
+	return st.isRedefined || isScaled || runsJob
+}
+
 // Name returns the name of the workload.
 func (d *Desired) Name() string { return nameOf(d.Key) }
 

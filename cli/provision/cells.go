@@ -93,16 +93,18 @@ func InitCommand(a *client.App) *cobra.Command {
 	w := withheld{}
 	command := &cobra.Command{
 		Use:   "init [USER@]HOST[:PORT]...",
-		Short: "Set up a new cluster over SSH",
+		Short: "Set up a new cluster, over SSH or on this machine",
 		Long: `Installs Colloid on one or more hosts, and joins them into a new cluster. The cluster becomes the current context, so
 later commands act on it. You can add more hosts at any time with "colloid cells add".
+
+The host localhost, without a port, is this machine itself, and needs no SSH.
 
 The cluster accepts only signed changes. The command creates the signing keys on your machine, and they stay there.
 It also writes the cluster file, colloid.cluster or NAME.cluster, to the working directory. That file lists the
 hosts and their settings, so keep it in version control.
 
 ` + setupHelp,
-		Example: "  colloid init root@host1\n  colloid init root@host1 root@host2\n" +
+		Example: "  colloid init root@host1\n  colloid init localhost\n  colloid init root@host1 root@host2\n" +
 			"  colloid init admin@host1 --name staging --packages dist --no-ingress",
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -113,6 +115,10 @@ hosts and their settings, so keep it in version control.
 
 			target, err := contextNamed(a, name)
 			if err != nil {
+				return err
+			}
+
+			if err := resolveLocalhost(a, target, destinations); err != nil {
 				return err
 			}
 
@@ -270,6 +276,7 @@ func (c *change) applyAndAnnounce(ctx context.Context, destinations ...ssh.Desti
 		c.app.Result.Add(client.KindHost, destination.String(), "added")
 	}
 
+	c.warnOfLocalKeys()
 	return c.reportRedundancy(ctx)
 }
 

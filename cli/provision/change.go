@@ -79,7 +79,7 @@ func selectedContext(a *client.App) (*client.Context, error) {
 	target, err := a.Target()
 	if err == nil && (target == nil || target.Name == "") {
 		err = exit.Errorf(exit.Usage, "this command needs a context, and not --ssh or a local cell\n"+
-			"  To create a cluster, run `colloid init USER@HOST`. To use an existing cluster, run `colloid context set`.")
+			"  To create a cluster, run `colloid init localhost` or `colloid init USER@HOST`. To use an existing cluster, run `colloid context set`.")
 	}
 	return target, err
 }

@@ -106,6 +106,7 @@ func TestAnInvalidLineIsReportedOnceForAllHosts(t *testing.T) {
 			return nil, fmt.Errorf("/etc/colloid/bpfd.policy.%s:1:1: xdp: expected true or false", suffix)
 		}
 		app := new(client.App)
+		app.Local = true
 		app.Shell = refuse
 
 		f := &file{machine: &machine{app: app}, name: "bpfd.policy", text: "xdp on\n"}

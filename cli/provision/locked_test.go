@@ -15,6 +15,7 @@ func TestALockedHostIsNotTakenForANewOne(t *testing.T) {
 		"unmounted=/etc/colloid":                          "is not mounted",
 	} {
 		app := new(client.App)
+		app.Local = true
 		app.Errors = io.Discard
 		app.Shell = func(ssh.Destination, io.Reader, ...string) ([]byte, error) {
 			return []byte(outputMarker + "system=Linux\nuid=0\nprivileged=yes\n" + facts), nil

@@ -1,4 +1,5 @@
-// Package provision installs, joins, configures and upgrades hosts through the operator's own SSH login.
+// Package provision installs, joins, configures and upgrades hosts through the operator's own SSH login, or
+// directly if the operator works on the host.
 //
 // It is the only code that writes host policy from outside a host. Every command shows its changes first, checks what
 // is already done, and can be repeated after an interrupt. No single host decides what is written to another.
@@ -92,7 +93,7 @@ func inspectEach(ctx context.Context, a *client.App, destinations []ssh.Destinat
 
 // logIn collects the facts of a host. It returns the machine even if that fails.
 func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*machine, error) {
-	m := &machine{app: a, destination: destination, login: destination.Share()}
+	m := &machine{app: a, destination: destination, login: a.Reach(destination).Share()}
 	a.AtExit(m.login.Close)
 	m.say("checking the host")
 

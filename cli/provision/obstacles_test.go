@@ -18,6 +18,7 @@ proc/cmdline:cgroup_disable=memory
 sys/fs/cgroup/cgroup.controllers:cpu pids
 `
 	app := new(client.App)
+	app.Local = true
 	app.Shell = func(ssh.Destination, io.Reader, ...string) ([]byte, error) { return []byte(outputMarker + kernel), nil }
 	facts := parseFacts("system=Linux\nprocessor=aarch64\nsystemd=247\nsystemd_state=running\nmesh_port=taken\nfree_kib/var/lib=2048")
 	h := &plannedHost{machine: &machine{app: app, facts: facts}}
@@ -45,6 +46,7 @@ func TestARefusedLoginSaysWhy(t *testing.T) {
 	} {
 		os.WriteFile(filepath.Join(directory, "ssh"), []byte("#!/bin/sh\n"+script), 0o700)
 		app := new(client.App)
+		app.Local = true
 		app.Errors = io.Discard
 
 		_, setUpErr := logIn(t.Context(), app, ssh.Destination{Host: "host1"})

@@ -206,7 +206,8 @@ func (t Team) Add(ctx context.Context, o trust.Operator, rootFile, sshKeyFile st
 		sshKey = cmp.Or(sshKey, previous.SSHKey)
 	}
 	if sshKey == "" && o.Role == trust.RoleDeploy {
-		return exit.Errorf(exit.Usage, "a deploy key needs --ssh-key, because any other login could read all projects")
+		t.App.Talk("warning: without --ssh-key, %s has no login, which suits a cron job on a host\n"+
+			"  For use from another machine, repeat the command with --ssh-key. Any other login could read all projects.", o.Name)
 	}
 
 	if o.Role == trust.RoleDeploy && c.seed != nil && c.seed.status.Control != nil {

@@ -79,6 +79,9 @@ func (r *reboot) run(ctx context.Context, names []string) error {
 	if err != nil {
 		return err
 	}
+	if slices.ContainsFunc(r.queue, func(h *rebootHost) bool { return r.target.IsLocal(h.destination) }) {
+		risks = append(risks, "the reboot of this machine ends this command, and may leave the host drained until you repeat the command")
+	}
 	if proceed, err := r.confirm(r.app, risks); !proceed {
 		return err
 	}

@@ -68,6 +68,10 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 		return err
 	}
 
+	if err := resolveLocalhost(a, c.target, destinations); err != nil {
+		return err
+	}
+
 	c.named = destinations
 	if c.file.Restoring == "" {
 		err = c.succeed(ctx, destinations)

@@ -20,12 +20,12 @@ import (
 func ReleasesCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
-		Use:     "releases PROJECT",
+		Use:     "releases [PROJECT]",
 		Aliases: []string{"release", "rollout"},
 		Short:   "List what was deployed, by whom, and whether it worked",
-		Long: `Each apply, rollback or restore that changes a project records a release. The cluster keeps the last eight releases
+		Long: `Each deploy, rollback or restore that changes a project records a release. The cluster keeps the last eight releases
 and the last good release, with their secrets, files and pushed images. PROJECT can also be a workload that belongs
-to no project.
+to no project. The default is the Compose project in the working directory.
 
 A release is good once its services have stayed healthy for a probation period and its routes work. A release is
 unproven if it is still in progress, or was replaced before it had a result.
@@ -35,14 +35,19 @@ are taken when the next release begins. They are kept for seven days if the host
 		Example:           "  colloid releases shop\n  colloid releases status shop --wait",
 		ValidArgsFunction: a.CompleteKeys,
 		Args: func(_ *cobra.Command, arguments []string) error {
-			if len(arguments) != 1 || arguments[0] == "" {
-				return exit.Errorf(exit.Usage, "usage: colloid releases PROJECT\n  To return to a release, use `colloid rollback`.")
+			if len(arguments) > 1 || slices.Contains(arguments, "") {
+				return exit.Errorf(exit.Usage, "usage: colloid releases [PROJECT]\n  To return to a release, use `colloid rollback`.")
 			}
 			return nil
 		},
 		RunE: func(command *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
-				h, err := deploy.FindHistory(s, arguments[0])
+				project, _, err := projectOf(s, arguments)
+				if err != nil {
+					return err
+				}
+
+				h, err := deploy.FindHistory(s, project)
 				if err != nil {
 					return err
 				}
@@ -58,7 +63,7 @@ are taken when the next release begins. They are kept for seven days if the host
 
 	format.Register(command, []releaseRow{})
 	command.AddCommand(workloads.RolloutStatusCommand(a))
-	return command
+	return a.InProject(command)
 }
 
 // releaseRow is one element of `colloid releases -o json`.

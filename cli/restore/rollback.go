@@ -54,11 +54,12 @@ func (c rollbackChoice) conclusion() any {
 func RollbackCommand(a *client.App) *cobra.Command {
 	r := &rollback{app: a, sealed: map[string][]string{}}
 	command := &cobra.Command{
-		Use:   "rollback PROJECT [RELEASE]",
+		Use:   "rollback [PROJECT [RELEASE]]",
 		Short: "Return a project to an earlier release",
 		Long: `Deploys the images and settings of an earlier release again, as a new release. The command first shows what would
 change, and asks for confirmation. RELEASE is a number or an ID from "colloid releases". The default is the last
-good release before the current one, and each further rollback goes further back.
+good release before the current one, and each further rollback goes further back. Without arguments, the command
+acts on the Compose project in the working directory.
 
 By default, volumes do not change, so the old code must be able to use the current data.
 
@@ -67,12 +68,15 @@ current data is saved in snapshots first, so another rollback can undo this one.
 have are deleted. After another rollback, --with-data needs RELEASE. If the command is interrupted, see
 "colloid restore --help".
 
+If "colloid run" has used a newer image during the release's last hour, as for a migration, --with-data returns to the
+data from before the first such job.
+
 Jobs such as migrations do not run again, and no service waits for them. Each service keeps its current number of
 replicas. Secrets keep their current values; this covers the files under /run/secrets, the variables of secret
 lines and the auth= of routes. With --with-data, the command asks about secrets that have changed. A script must then
 pass --restore-secrets or --keep-secrets.`,
 		Example:           "  colloid rollback shop --wait\n  colloid rollback shop 12 --with-data --yes",
-		Args:              cobra.RangeArgs(1, 2),
+		Args:              cobra.MaximumNArgs(2),
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, arguments []string) error {
 			if r.noUndo && !r.withData {
@@ -80,7 +84,11 @@ pass --restore-secrets or --keep-secrets.`,
 			}
 
 			return a.With(func(s *client.Session) error {
-				return r.run(command.Context(), s, arguments[0], strings.Join(arguments[1:], ""))
+				project, rest, err := projectOf(s, arguments)
+				if err != nil {
+					return err
+				}
+				return r.run(command.Context(), s, project, strings.Join(rest, ""))
 			})
 		},
 	}
@@ -94,7 +102,26 @@ pass --restore-secrets or --keep-secrets.`,
 	r.dataFlags.addTo(command)
 	r.Wait.RegisterForRelease(command)
 	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
-	return command
+	return a.InProject(command)
+}
+
+// projectOf returns the first argument or, without any, the selected Compose project.
+func projectOf(s *client.Session, arguments []string) (name string, rest []string, err error) {
+	if len(arguments) > 0 && s.App.Project.NamesProject() {
+		return "", nil, exit.Errorf(exit.Usage, "name the project either as the first argument, or with -f or -p")
+	}
+	if len(arguments) > 0 {
+		return arguments[0], arguments[1:], nil
+	}
+
+	project, err := s.App.NeedProject()
+	if err != nil {
+		return "", nil, err
+	}
+
+	s.App.Announce(project.Name)
+	_, err = s.Select(nil) // it must be deployed under this spelling
+	return project.Name, nil, err
 }
 
 func (r *rollback) run(ctx context.Context, s *client.Session, name, release string) (err error) {
@@ -147,7 +174,8 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 		return err
 	}
 
-	st := snapshots.endOf(*r.target)
+	end := snapshots.endOf(*r.target)
+	st := snapshots.newest(end.includes)
 	if len(st.Volumes) == 0 {
 		return exit.Errorf(exit.Failed, "the hosts have no snapshots from the end of release %d\n"+
 			"  Choose a release that has a DATA time in `%s`, or choose a time with `%s`.",
@@ -165,8 +193,9 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 		return err
 	}
 
+	end.describe(restore)
 	for _, line := range restore.Describe() {
-		s.App.Data("%s", output.Printable(line))
+		s.App.Data("%s", s.App.Advise(output.Printable(line)))
 	}
 	if r.DryRun {
 		return nil

@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -166,16 +167,60 @@ func (all Snapshots) upTo(limit time.Time) State {
 	return all.newest(func(_ string, s *volumes.Snapshot) bool { return !s.Time.After(limit) && !isPartOfMixture[s] })
 }
 
-// isEndOf reports whether a snapshot has the data with which a release ended.
-func isEndOf(release api.Release, s *volumes.Snapshot) bool {
+// isOf reports whether a snapshot has the label of a release.
+func isOf(release api.Release, s *volumes.Snapshot) bool {
 	// The numbers start again some minutes after a project has been deleted, but its volumes may remain.
-	isEnd := s.Label.Release == release.Number && s.Reason != volumepb.ReasonAfterRestore
-	return isEnd && release.Time.Sub(s.Time) < clockSkewMax
+	return s.Label.Release == release.Number && release.Time.Sub(s.Time) < clockSkewMax
 }
 
-// endOf returns the state in which a release ended.
-func (all Snapshots) endOf(release api.Release) State {
-	return all.newest(func(_ string, s *volumes.Snapshot) bool { return isEndOf(release, s) })
+// ending selects the snapshots with the last data that a release has written.
+type ending struct {
+	release api.Release
+	// run is the first snapshot of the release's last hour that precedes a job with a newer image, such as a migration. older is the
+	// last such snapshot before that hour. Both may be nil.
+	run, older *volumes.Snapshot
+}
+
+func (e ending) includes(_ string, s *volumes.Snapshot) bool {
+	if e.run != nil {
+		return s.Label == e.run.Label
+	}
+	return isOf(e.release, s) && s.Reason != volumepb.ReasonAfterRestore && s.Reason != volumepb.ReasonBeforeRun
+}
+
+// endOf finds the end of a release.
+func (all Snapshots) endOf(release api.Release) ending {
+	e := ending{release: release}
+	list := slices.Concat(slices.Collect(maps.Values(all))...)
+	slices.SortFunc(list, func(a, b *volumes.Snapshot) int { return b.Time.Compare(a.Time) })
+
+	// If a restore has ended the release, the way back must undo exactly that restore.
+	last := slices.IndexFunc(list, func(s *volumes.Snapshot) bool { return e.includes("", s) })
+	if last < 0 || list[last].Reason != volumepb.ReasonBeforeRelease {
+		return e
+	}
+
+	for _, s := range list[last:] {
+		switch {
+		case s.Reason != volumepb.ReasonBeforeRun || !isOf(release, s) || e.includes("", s):
+		case list[last].Time.Sub(s.Time) <= volumepb.RunWindow:
+			e.run = s
+		case e.older == nil:
+			e.older = s
+		}
+	}
+	return e
+}
+
+// describe tells the operator if the data is older than the end of the release, or may have to be.
+func (e ending) describe(r *Restore) {
+	if e.run != nil {
+		r.note("The data is from %s, just before a one-off job ran the image of a later release.", formatTime(e.run.Time))
+	}
+	if e.older != nil {
+		r.note("warning: a one-off job also ran a new image at %s, and its changes stay\n  To undo that job too, run `%s`.",
+			formatTime(e.older.Time), cmdline.Format("colloid restore %s --at %s", e.release.Project, e.older.Time.Format(time.RFC3339Nano)))
+	}
 }
 
 // ProjectVolumes returns the names of the volumes that a project uses, or has used in a retained release. Host directories
@@ -197,8 +242,9 @@ func ProjectVolumes(s *client.Session, project string) (names []string, err erro
 
 // dataOf returns the time of the data with which a release can return, or zero. Two hosts must store all of it.
 func (all Snapshots) dataOf(h *deploy.History, release api.Release) time.Time {
+	end := all.endOf(release)
 	st := all.newest(func(volume string, s *volumes.Snapshot) bool {
-		return isEndOf(release, s) && s.IsReplicated(plan.FindVolume(h.Status, volume))
+		return end.includes(volume, s) && s.IsReplicated(plan.FindVolume(h.Status, volume))
 	})
 
 	names := h.VolumesOf(deploy.SpecsOf(release))

@@ -26,6 +26,7 @@ or from colloid/operator.key in your configuration directory. A host that pins a
 "colloid trust show". Host policy (/etc/colloid/runnerd.policy) lists any other keys, and the workloads they can access:
 
   operator anna 5b1f...
+  operator cron 90d2... db-*
   exec web db-*`,
 		Example: "  colloid trust operator keygen",
 		Args:    cobra.NoArgs,

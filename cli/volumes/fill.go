@@ -59,6 +59,7 @@ type Filler struct {
 	App     *client.App
 	Timeout time.Duration // for a volume to become available, and for its replication; 0 waits forever
 	Pending []*Fill
+	Filled  []*Fill // those whose files it has copied
 }
 
 // FillExisting handles the volumes whose groups are in use already.
@@ -79,7 +80,7 @@ func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 		}
 		if !fill.IsUsed && fill.IsAwaited && fill.IsNew {
 			f.App.Talk("warning: volume %s is not filled yet, because no workload uses it now\n"+
-				"  Apply again when one does, or use `colloid run`.", fill.Volume)
+				"  Deploy again when one does, or use `colloid run`.", fill.Volume)
 		}
 		return !fill.IsUsed || !fill.IsAwaited
 	})
@@ -107,7 +108,7 @@ func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 		return len(f.Pending) == 0, nil
 	})
 	if err != nil && obstacle != "" {
-		return exit.Errorf(exit.Failed, "%s\n  The volume's workloads do not start until you apply again.", obstacle)
+		return exit.Errorf(exit.Failed, "%s\n  The volume's workloads do not start until you deploy again.", obstacle)
 	}
 	return err
 }
@@ -154,7 +155,10 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 				f.App.Talk("the workloads of the synchronous volume %s are stopped while %s is added to it", c.Name, fill.Volume)
 			}
 			if err := c.fill(fill); err != nil {
-				return "", exit.Errorf(exit.Failed, "fill volume %s from %s: %w\n  Apply again.", fill.Volume, fill.Directory, err)
+				return "", exit.Errorf(exit.Failed, "fill volume %s from %s: %w\n  Deploy again.", fill.Volume, fill.Directory, err)
+			}
+			if !fill.IsMissing() {
+				f.Filled = append(f.Filled, fill)
 			}
 		}
 	}

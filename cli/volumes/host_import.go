@@ -145,7 +145,7 @@ func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, 
 	}
 
 	destination, _ := host.Destination()
-	process, err := destination.Start(append([]string{"sh", "-c", asRoot, "sh", "colloid", "volumes", "fill", f.Group, f.Volume, f.Directory}, flags...)...)
+	process, err := host.App.Reach(destination).Start(append([]string{"sh", "-c", asRoot, "sh", "colloid", "volumes", "fill", f.Group, f.Volume, f.Directory}, flags...)...)
 	if err != nil {
 		return err
 	}

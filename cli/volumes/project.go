@@ -1,13 +1,18 @@
 package volumes
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/exit"
 	"colloid.net/cli/verify"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -30,7 +35,28 @@ func (c *Client) findQualified(name string) error {
 	}
 
 	service, _, _ := strings.Cut(name, "/")
-	return c.find(c.session.Qualify(service) + strings.TrimPrefix(name, service))
+	if err := c.find(c.session.Qualify(service) + strings.TrimPrefix(name, service)); err != nil {
+		return cmp.Or(c.explainMember(name), err)
+	}
+	return nil
+}
+
+// explainMember returns an error if a name is that of a volume inside a group with another name, and otherwise nil.
+func (c *Client) explainMember(typed string) error {
+	all, _ := c.session.Workloads() // the caller has another error to report
+	project, _ := c.app.LocalProject()
+	name := strings.TrimSuffix(compose.NativeName(typed), "-0")
+
+	for _, stored := range all {
+		for _, spec := range client.SpecsIn(stored) {
+			at := slices.IndexFunc(spec.Volumes, func(v workload.Volume) bool { return v.Name == name || v.Name == project.Name+"-"+name })
+			if group := spec.VolumeGroup(stored.Key, 0); at >= 0 && !strings.HasPrefix(group+"-", typed+"-") {
+				return exit.Errorf(exit.Failed, "volume %s: not found, but the group %s has the volume %s\n"+
+					"  Name %[2]s instead. The command then acts on all volumes of that group.", typed, group, spec.Volumes[at].Name)
+			}
+		}
+	}
+	return nil
 }
 
 // Remove deletes a volume that no workload uses from all cells, like "colloid volumes rm".

@@ -133,16 +133,19 @@ func (c *Client) awaitReplicated(reason, id string) (found *Snapshot, err error)
 	return found, err
 }
 
-// SnapshotBeforeRelease takes a snapshot of each of some volumes that has data. It returns an error for each volume
-// that has got none.
-func SnapshotBeforeRelease(ctx context.Context, s *client.Session, status *api.Status, volumes []string, l Label) []error {
+// SnapshotBefore takes a snapshot of each of some volumes that has data, for a reason that satisfies [volumepb.PrecedesNewCode]. It
+// returns the time of the last snapshot, or zero, and an error for each volume that has got none.
+func SnapshotBefore(ctx context.Context, s *client.Session, status *api.Status, volumes []string, reason string, l Label) (last time.Time, _ []error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, releaseTimeout, fmt.Errorf("it took longer than %v", releaseTimeout))
 	defer cancel()
 
-	_, errs := snapshotAll(ctx, s, status, api.VolumeStreamOwn, volumes, func() *volumepb.Request {
-		return l.request(volumepb.ReasonBeforeRelease)
-	})
-	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	snapshots, errs := snapshotAll(ctx, s, status, api.VolumeStreamOwn, volumes, func() *volumepb.Request { return l.request(reason) })
+	for _, taken := range snapshots {
+		if taken != nil && taken.Time.After(last) {
+			last = taken.Time
+		}
+	}
+	return last, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
 // SnapshotForCopy returns an automatic snapshot of the present data of each of some volumes, or nil for one that has none.

@@ -236,7 +236,7 @@ func OwnEntry(s *client.Session) (trust.Operator, error) {
 func checkOwns(s *client.Session, project string) error {
 	o, err := OwnEntry(s)
 	if err == nil && o.Role == trust.RoleDeploy && !o.Owns(project) {
-		return exit.Errorf(exit.Failed, "operator %s may not delete the project %s: its names must begin with %s", o.Name, project,
+		return exit.Errorf(exit.Failed, "operator %s may not delete or stop the project %s: its names must begin with %s", o.Name, project,
 			strings.Join(o.Prefixes, " or "))
 	}
 	return err
@@ -268,11 +268,7 @@ func deleteProject(ctx context.Context, a *client.App, project client.LocalProje
 		}
 
 		if len(goal.Delete) == 0 {
-			if err := checkOwns(s, project.Name); err != nil {
-				return err
-			}
-			a.Talk("project %s has no workloads", project.Name)
-			return nil
+			return noteAbsent(s, project)
 		}
 
 		restore := redirectOutput(a, io.Discard)

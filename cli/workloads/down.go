@@ -27,13 +27,15 @@ func DownCommand(a *client.App) *cobra.Command {
 	command := lifecycleCommand(a, &f.wait, &cobra.Command{
 		Use:   "down [SERVICE...]",
 		Short: "Stop the project, and discard its containers",
-		Long: `Stops all services of the project, in every profile. The next "colloid up" makes new containers from the same images.
+		Long: `Stops the services of the Compose files, in every profile. With -p and without -f, it stops all services of the project.
+The next "colloid up" makes new containers from the same images.
 The project keeps its volumes and its releases. To remove it from the cluster, use "colloid delete".
 
 On a terminal, the command asks before it stops a whole project.
 
 With --volumes, the command deletes the project and its volumes with all their snapshots, which cannot be undone. Without a
-terminal, that needs --yes. The command refuses to delete the data of a bind mount or of an external volume.`,
+terminal, deleting a volume needs --yes. The command refuses to delete the data of a bind mount or of an external volume.
+If the project has services that the files lack, --volumes needs --remove-orphans.`,
 		Example: "  colloid down\n  colloid -p staging down --volumes",
 		RunE: func(command *cobra.Command, services []string) error {
 			project, err := a.NeedProject()
@@ -59,22 +61,35 @@ terminal, that needs --yes. The command refuses to delete the data of a bind mou
 	return command
 }
 
+// divide returns the keys of the project's workloads, and of those among them that its Compose files lack.
+func divide(s *client.Session, project client.LocalProject) (members, orphans []string, err error) {
+	members, err = s.Members(project)
+	isDefined := func(key string) bool { return project.File == nil || project.File.Defines(client.NameOf(key)) }
+	return members, slices.DeleteFunc(slices.Clone(members), isDefined), err
+}
+
+// spared returns the orphans that the command leaves running. They may come from another file of the same project.
+func (f *downFlags) spared(a *client.App, orphans []string) []string {
+	if f.removeOrphans || a.Project.HasOnlyName() {
+		return nil
+	}
+	return orphans
+}
+
 func (f *downFlags) stop(ctx context.Context, s *client.Session, project client.LocalProject, services []string) error {
-	members, err := s.Members(project)
+	members, orphans, err := divide(s, project)
 	if err != nil {
 		return err
 	}
 	if len(members) == 0 {
-		s.App.Talk("project %s has no workloads", project.Name)
-		return checkOwns(s, project.Name)
+		return noteAbsent(s, project)
 	}
 
-	keys := members
+	var keys []string
 	if len(services) > 0 {
-		keys, err = s.Select(services)
-	} else if !f.yes && s.App.IsInteractive() {
-		s.App.Talk("This stops %s.", output.Counted(len(keys), "service"))
-		err = s.App.Confirm()
+		keys, err = expandProjects(s, services, plan.Stop)
+	} else {
+		keys, err = f.confirmAll(s.App, members, f.spared(s.App, orphans))
 	}
 	if err != nil {
 		return err
@@ -89,14 +104,49 @@ func (f *downFlags) stop(ctx context.Context, s *client.Session, project client.
 		return err
 	}
 
-	orphans := slices.DeleteFunc(members, func(key string) bool { return project.File == nil || project.File.Defines(client.NameOf(key)) })
 	if !f.removeOrphans || len(orphans) == 0 {
 		return nil
 	}
 	return commitDeletion(ctx, s, plan.Goal{Delete: orphans})
 }
 
+// confirmAll returns the members that are not spared, once the operator has agreed to stop them.
+func (f *downFlags) confirmAll(a *client.App, members, spared []string) ([]string, error) {
+	if len(spared) > 0 {
+		a.Talk("these services are not in the Compose files, and stay as they are: %s", namesOf(spared))
+	}
+
+	keys := slices.DeleteFunc(slices.Clone(members), func(key string) bool { return slices.Contains(spared, key) })
+	if f.yes || !a.IsInteractive() || len(keys) == 0 {
+		return keys, nil
+	}
+
+	a.Talk("This stops %s.", output.Counted(len(keys), "service"))
+	return keys, a.Confirm()
+}
+
+func namesOf(keys []string) string {
+	var names []string
+	for _, key := range keys {
+		names = append(names, client.NameOf(key))
+	}
+	return strings.Join(names, ", ")
+}
+
 func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client.LocalProject) error {
+	var orphans []string
+	err := a.With(func(s *client.Session) (err error) {
+		_, orphans, err = divide(s, project)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if spared := f.spared(a, orphans); len(spared) > 0 {
+		return exit.Errorf(exit.Usage, "nothing was changed, because --volumes deletes the whole project, and the Compose files lack %s\n"+
+			"  To delete those services too, %s.", namesOf(spared), repeatWithoutOrphans)
+	}
+
 	doomed, err := findDoomedVolumes(a, project)
 	if err != nil {
 		return err
@@ -116,7 +166,7 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 
 	a.Talk("%s", doomed.warning(project.Name))
 	switch {
-	case f.yes:
+	case f.yes, len(doomed.names) == 0 && !a.IsInteractive():
 	case !a.IsInteractive():
 		return exit.Errorf(exit.Usage, "nothing was changed\n  To confirm without a terminal, use --yes.")
 	default:

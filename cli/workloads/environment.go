@@ -15,28 +15,9 @@ import (
 func fetchSources(a *client.App, project *filetree.Project, d *draft, block workload.Block) error {
 	environment := new(workload.Environment)
 	for _, source := range block.Sources {
-		if source.Origin == workload.FromDirectory {
-			files, err := project.ReadDirectory(besideFile(block.File, source.From), source.Path, mountPaths(block))
-			if err != nil {
-				return fmt.Errorf("%s:%d: %s: %w", block.File, source.Line, source.Path, err)
-			}
-
-			environment.Files = append(environment.Files, files...)
-			continue
-		}
-
-		content, err := readSource(a, project, block.File, source)
-		if err != nil {
+		if err := addSource(a, project, environment, block, source); err != nil {
 			return fmt.Errorf("%s:%d: %s%s: %w", block.File, source.Line, source.Name, source.Path, err)
 		}
-
-		if source.Path != "" {
-			environment.Files = append(environment.Files,
-				workload.File{Path: source.Path, Mode: source.Mode, Owner: source.Owner, Content: content})
-			continue
-		}
-
-		environment.Variables = append(environment.Variables, workload.Variable{Name: source.Name, Value: string(content)})
 	}
 
 	d.Mounts = mountPaths(block)
@@ -54,6 +35,27 @@ func fetchSources(a *client.App, project *filetree.Project, d *draft, block work
 	d.Environment = plain
 	d.Spec.EnvironmentDigest = [32]byte{1} // a placeholder, until the hosts have agreed on the digest
 	return nil
+}
+
+// addSource reads one secret, file or directory of a block into an environment.
+func addSource(a *client.App, project *filetree.Project, to *workload.Environment, block workload.Block, source workload.Source) error {
+	if source.Origin == workload.FromDirectory {
+		files, err := project.ReadDirectory(besideFile(block.File, source.From), source.Path, mountPaths(block))
+		if err == nil {
+			to.Files = append(to.Files, files...)
+		}
+		return err
+	}
+
+	content, err := readSource(a, project, block.File, source)
+	switch {
+	case err != nil:
+	case source.Path != "":
+		to.Files = append(to.Files, workload.File{Path: source.Path, Mode: source.Mode, Owner: source.Owner, Content: content})
+	default:
+		to.Variables = append(to.Variables, workload.Variable{Name: source.Name, Value: string(content)})
+	}
+	return err
 }
 
 // mountPaths returns the paths at which a block mounts anything.

@@ -35,6 +35,7 @@ type fileFlags struct {
 	compose        compose.Options
 	opened         *compose.Project // see openProject
 	pull           bool             // resolve image tags again
+	neverPulls     bool             // resolve no image tag
 	noDependencies bool             // select only the named services
 	scale          map[string]int   // overrides the number of containers, by service
 	quiet          bool             // do not name the files that were found
@@ -91,10 +92,11 @@ func (f *fileFlags) registerPull(command *cobra.Command) {
 
 // registerPullPolicy adds Compose's form of that flag.
 func (f *fileFlags) registerPullPolicy(command *cobra.Command) {
-	command.Flags().Func("pull", "`POLICY` for image tags: always looks them up again, and missing only looks up new ones", func(policy string) error {
+	command.Flags().Func("pull", "`POLICY` for image tags: always looks them up again, missing only looks up new ones, and never none", func(policy string) error {
 		f.pull = policy == "always"
-		if !f.pull && policy != "missing" && policy != "policy" {
-			return errors.New("expected always or missing, because each host fetches the images that it lacks")
+		f.neverPulls = policy == "never"
+		if !slices.Contains([]string{"always", "never", "missing", "policy"}, policy) {
+			return errors.New("expected always, missing or never")
 		}
 		return nil
 	})
@@ -126,6 +128,7 @@ type draft struct {
 	files        *filetree.Project  // reads the sources
 	basis        string             // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
 	pull         bool               // resolve the image's tag even if it is already pinned
+	neverPulls   bool               // fail instead of resolving the tag
 	isPinnedAnew bool               // this command has resolved the image
 	resolved     *operator.Resolved // the argument of pin, or nil
 }
@@ -139,7 +142,8 @@ func (d *draft) addNote(format string, arguments ...any) {
 func (f fileFlags) complete(s *client.Session, all []draft) (goal plan.Goal, sources deploy.Sources, err error) {
 	var bases []string
 	for i := range all {
-		all[i].pull = all[i].pull || f.pull
+		all[i].pull = (all[i].pull || f.pull) && !f.neverPulls
+		all[i].neverPulls = f.neverPulls
 		bases = append(bases, cmp.Or(all[i].basis, all[i].Key))
 	}
 

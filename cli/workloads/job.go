@@ -29,12 +29,14 @@ const fillTimeout = 10 * time.Minute
 
 // jobFlags are the flags of `colloid run`.
 type jobFlags struct {
-	files                       fileFlags
-	variables, networks         []string
-	build                       buildFlags
-	user, entrypoint, directory string
-	keep, input                 bool
-	noDependencies, terminal    bool
+	files                    fileFlags
+	variables, networks      []string
+	build                    buildFlags
+	user, directory          string
+	entrypoint               []string // nil keeps the template's, and an empty one removes it
+	removeOrphans            bool
+	keep, input              bool
+	noDependencies, terminal bool
 
 	missing    []workload.Block // dependencies of the template that the cluster lacks
 	stopped    []string         // keys of those that were stopped
@@ -63,6 +65,9 @@ entrypoint. In a workload file it replaces args or, if there are none, command. 
 is running, ARGUMENT is required, because a second copy of its program could corrupt the data.
 The dependencies of a Compose service are created or started first.
 
+If the job's image is newer than that of a deployed service, as in a migration, the command first takes snapshots of the
+project's volumes. It prints the command that undoes the job, and "colloid rollback --with-data" undoes the job too.
+
 An image needs a tag, so that a mistyped service never runs a stranger's image. -p PROJECT goes before "run".`,
 		Example: "  colloid run --network shop-default redis:7 redis-cli -h cache ping\n" +
 			"  colloid run --rm app ./manage.py clearsessions\n" +
@@ -79,6 +84,13 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 			arguments = arguments[1:]
 			if len(arguments) > 0 && arguments[0] == "--" {
 				arguments = arguments[1:]
+			}
+
+			if flags.entrypoint != nil && len(flags.entrypoint)+len(arguments) == 0 {
+				return exit.Errorf(exit.Usage, "--entrypoint is empty, which leaves nothing to run\n  Add a command.")
+			}
+			if flags.removeOrphans {
+				warnOfOrphans(a, flags.project.orphans(), "run `colloid up -d --remove-orphans`")
 			}
 
 			basis := block.Key()
@@ -113,7 +125,11 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 	set.StringArrayVarP(&flags.variables, "env", "e", nil, "set NAME=VALUE, or pass on the local NAME; may be repeated")
 	set.StringArrayVar(&flags.networks, "network", nil, "network to join; may be repeated")
 	set.StringVarP(&flags.user, "user", "u", "", "run as USER[:GROUP]")
-	set.StringVar(&flags.entrypoint, "entrypoint", "", "replace the image's entrypoint")
+	set.Func("entrypoint", "replace the image's entrypoint with a `COMMAND`, or with none if it is empty", func(line string) (err error) {
+		flags.entrypoint, err = compose.SplitCommand(line)
+		return err
+	})
+	set.BoolVar(&flags.removeOrphans, "remove-orphans", false, "warn of the services that the Compose file no longer has")
 	set.StringVarP(&flags.directory, "workdir", "w", "", "working directory in the container")
 	streams.Register(set)
 	set.BoolVar(&flags.keep, "keep", false, "do not delete the job afterwards, even on Ctrl-C")
@@ -199,7 +215,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 
 	block.Kind, block.Line = workload.KindJob, 0
 	block.Name = fmt.Sprintf("run-%.40s-%.6s", block.Name, strings.ToLower(rand.Text()))
-	f.ownProgram = len(arguments) == 0 && f.entrypoint == "" && !s.Job
+	f.ownProgram = len(arguments) == 0 && f.entrypoint == nil && !s.Job
 	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule = true, workload.RestartNever, 1, false, ""
 	if len(s.HostMounts) == 0 { // host policy grants paths to a project
 		s.Project, s.ProjectSpelling = "", ""
@@ -218,8 +234,8 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	// Without args, the command of a workload file is a whole command line and not an entrypoint.
 	commandIsWhole := f.project == nil && len(s.Command) > 0 && len(s.Arguments) == 0
 	switch {
-	case f.entrypoint != "":
-		s.Command, s.Arguments = []string{f.entrypoint}, arguments
+	case f.entrypoint != nil:
+		s.Command, s.Arguments = slices.Concat(f.entrypoint, arguments), nil
 	case len(arguments) == 0:
 	case commandIsWhole:
 		s.Command = arguments
@@ -276,7 +292,7 @@ func warnOfDataDirectories(a *client.App, job draft) {
 		if directory := job.Sources[v.Name].Directory; directory != "" && !v.ReadOnly {
 			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s\n"+
 				"  To get them, run `%s`, or write to standard output.",
-				v.MountPath, directory, cmdline.Format("colloid volumes export %s FILE.tar", job.Spec.VolumeGroup(job.Key, 0)))
+				v.MountPath, directory, exportCommand(job.Spec.VolumeGroup(job.Key, 0)))
 		}
 	}
 }
@@ -297,6 +313,7 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(
 
 	var job *client.Replica
 	result := a.With(func(s *client.Session) error { return filler.FillRemaining(ctx, s) })
+	noteStale(a, f.project, filler.Filled)
 	if result == nil {
 		job, result = deploy.AwaitJob(ctx, a, d.Key, f.awaited)
 	}
@@ -337,6 +354,12 @@ func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*
 		job.UnreadGroups = f.project.unreadFor(job.Spec)
 	}
 
+	if f.project != nil && f.project.getsImageOf(job.Spec) {
+		if err := deploy.SnapshotBeforeRun(ctx, s, f.project.Name); err != nil {
+			return nil, err
+		}
+	}
+
 	defer redirectOutput(s.App, io.Discard)()
 	s.App.HandlesInterrupt.Store(true)
 	c, err := deploy.Commit(ctx, s, goal, deploy.Flags{})
@@ -344,6 +367,14 @@ func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*
 		return nil, err
 	}
 	return c.Filler(sources, fillTimeout), nil
+}
+
+// getsImageOf reports whether the image of a one-off job is about to replace that of a deployed service.
+func (p *placedProject) getsImageOf(job *workload.Spec) bool {
+	return slices.ContainsFunc(p.blocks, func(b workload.Block) bool {
+		deployed := p.stored[deploy.KeyOf(p.stored, b.Name)]
+		return b.Spec.Image == job.Image && deployed != nil && deployed.ImageDigest != job.ImageDigest
+	})
 }
 
 func deleteJob(ctx context.Context, s *client.Session, key string) error {

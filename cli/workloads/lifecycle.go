@@ -41,10 +41,16 @@ func enabledServices(s *client.Session, action plan.Action) ([]string, error) {
 	}
 
 	s.App.Announce(project.Name)
-	keys, err := s.Select(nil)
-	if err != nil {
+	keys, err := s.Members(project)
+	switch {
+	case err != nil:
 		return nil, err
+	case len(keys) == 0 && action == plan.Stop:
+		return nil, noteAbsent(s, project)
+	case len(keys) == 0:
+		return nil, client.NotDeployed(project.Name)
 	}
+
 	registers, err := s.Read(keys...)
 	if err != nil {
 		return nil, err
@@ -56,10 +62,55 @@ func enabledServices(s *client.Session, action plan.Action) ([]string, error) {
 	}), nil
 }
 
+// noteAbsent reports that a project has nothing to stop or to delete. Scripts do both before their first deploy.
+func noteAbsent(s *client.Session, project client.LocalProject) error {
+	if err := checkOwns(s, project.Name); err != nil {
+		return err
+	}
+
+	s.App.Talk("project %s has no workloads", project.Name)
+	return nil
+}
+
+// deployedOnly returns some names without those of the Compose file's services that the cluster lacks.
+func deployedOnly(s *client.Session, names []string) ([]string, error) {
+	project, _ := s.App.LocalProject() // looking up the names reports the error
+	if project.File == nil {
+		return names, nil
+	}
+
+	keys, err := s.WorkloadKeys()
+	if err != nil {
+		return nil, err
+	}
+
+	var deployed []string
+	for _, name := range names {
+		full := project.File.WorkloadName(name)
+		if !project.File.Defines(full) || slices.ContainsFunc(keys, func(key string) bool { return client.NameOf(key) == full }) {
+			deployed = append(deployed, name)
+			continue
+		}
+
+		if err := checkOwns(s, project.Name); err != nil {
+			return nil, err
+		}
+		s.App.Talk("%s is not deployed", full)
+	}
+	return deployed, nil
+}
+
 // expandProjects returns the distinct keys that names select. Of a project's workloads it returns those that the action suits.
 func expandProjects(s *client.Session, names []string, action plan.Action) (all []string, err error) {
 	if len(names) == 0 {
 		return enabledServices(s, action)
+	}
+
+	if action == plan.Stop {
+		names, err = deployedOnly(s, names)
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	for _, typed := range names {
@@ -115,6 +166,7 @@ func act(ctx context.Context, a *client.App, action plan.Action, names []string,
 			return stop(ctx, s, action, keys, wait)
 		}
 
+		WarnOfLocalFiles(s, keys, nil)
 		_, err = deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(action, keys)}, deploy.Flags{Wait: wait})
 		return err
 	})
@@ -139,6 +191,11 @@ their file starts them too. A Compose service stops once the services that depen
 }
 
 func stop(ctx context.Context, s *client.Session, action plan.Action, keys []string, wait deploy.WaitFlags) error {
+	if len(keys) == 0 {
+		return nil
+	}
+
+	findLocalFiles(s, keys).warnOfStaleDirectories()
 	rest, earlier := deploy.StopDependants(ctx, s, action, keys)
 	if earlier != nil && !errors.Is(earlier, deploy.ErrConflict) {
 		return earlier
@@ -204,9 +261,6 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait deploy
 
 	a.Data("%s restarting", before.Name())
 	a.Result.Add(client.KindWorkload, before.Name(), "restarting")
-	if !wait.Enabled {
-		return nil
-	}
 
 	isBack := func(i api.InstanceInfo) bool {
 		now := client.Replica{Key: before.Key, Info: i}
@@ -214,6 +268,11 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait deploy
 	}
 
 	return a.With(func(s *client.Session) error {
+		WarnOfLocalFiles(s, []string{before.Key}, nil)
+		if !wait.Enabled {
+			return nil
+		}
+
 		progress := a.NewProgress("", wait.Timeout)
 		err := s.Await(ctx, func() (bool, error) {
 			w, err := deploy.WorkloadStatus(s, before.Key)

@@ -119,6 +119,10 @@ func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *worklo
 		return d.keepImage(previous)
 	}
 
+	if d.neverPulls && hasRegistry {
+		return fmt.Errorf("%s has not been pulled, and --pull never forbids that\n  First run `colloid pull`.", image)
+	}
+
 	var resolved *operator.Resolved
 	if hasRegistry || !isSameLine {
 		resolved, err = tags.Resolve(ctx, image)

@@ -6,7 +6,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -25,6 +24,9 @@ type instanceRow struct {
 	Host     string `json:"host"`
 	Current  bool   `json:"current"` // runs the version that the workload should run
 	api.InstanceInfo
+
+	project, service string
+	hasHealthCheck   bool
 }
 
 // isRunning reports whether the instance has a process.
@@ -33,17 +35,11 @@ func (r instanceRow) isRunning() bool {
 	return slices.Contains(up, r.State) || (r.State == api.InstanceStarting && !r.Started.IsZero())
 }
 
-func (r instanceRow) uptime() string {
-	if !r.isRunning() || r.Started.IsZero() {
-		return "-"
-	}
-	return output.Duration(max(0, int64(time.Since(r.Started).Seconds())))
-}
-
 // psFlags are the flags of `colloid ps`.
 type psFlags struct {
 	format                            client.OutputFormat
-	cell                              string
+	cell, composeFormat               string
+	states, filters                   []string
 	all, allProjects, quiet, services bool
 }
 
@@ -54,7 +50,7 @@ func PsCommand(a *client.App) *cobra.Command {
 		Use:   "ps [SERVICE|PROJECT...]",
 		Short: "List containers",
 		Long: `Lists the containers of the Compose project in the working directory, or else those of all projects. The table also
-shows the containers that have exited or are about to start.
+shows the containers that are about to start. STATUS, --status, --filter and --format are as in Docker Compose.
 
 The commands logs, exec and cp accept the names in the table. A number always means the same
 replica: db/1 has the volume db-1. A replica without an instance is listed as missing. A replica that is being
@@ -65,6 +61,9 @@ counts how often Colloid has stopped the replica, as for an update or a move; th
 		ValidArgsFunction: a.CompleteKeys,
 		Annotations:       client.Properties{Immediate: true}.Annotations(),
 		RunE: func(_ *cobra.Command, names []string) error {
+			if err := f.parseComposeFlags(); err != nil {
+				return err
+			}
 			return a.With(func(s *client.Session) error { return f.list(s, names) })
 		},
 	}
@@ -72,7 +71,11 @@ counts how often Colloid has stopped the replica, as for an update or a move; th
 	f.format.Register(command, []instanceRow{})
 	set := command.Flags()
 	set.StringVar(&f.cell, "cell", "", "list only the instances on this host (host name or ID)")
-	set.BoolVarP(&f.all, "all", "a", false, "also list stopped services")
+	set.BoolVarP(&f.all, "all", "a", false, "also list the containers that have exited or were stopped")
+	set.StringArrayVar(&f.states, "status", nil, "list only the containers in this `STATE`: "+strings.Join(dockerStates, ", "))
+	set.StringArrayVar(&f.filters, "filter", nil, "`status=STATE`, like --status")
+	set.StringVar(&f.composeFormat, "format", "table", "table, or json for one line with Docker Compose's fields for each container")
+	command.MarkFlagsMutuallyExclusive("format", "output")
 	set.BoolVarP(&f.allProjects, "all-projects", "A", false, "ignore the Compose file in the working directory")
 	set.BoolVarP(&f.quiet, "quiet", "q", false, "print only the names of the running containers")
 	set.BoolVar(&f.services, "services", false, "print only the names of the running services")
@@ -82,29 +85,22 @@ counts how often Colloid has stopped the replica, as for an update or a move; th
 
 func (f psFlags) list(s *client.Session, names []string) error {
 	a := s.App
-	status, err := StatusOf(s, names)
+	status, err := f.selected(s, names)
 	if err != nil {
 		return err
 	}
 
-	if len(names) == 0 && !f.allProjects {
-		project, err := a.LocalProject()
-		if err != nil {
-			return err
-		}
-		isOther := func(w api.WorkloadStatus) bool { return project.Name != "" && w.Project != project.Name }
-		status.Workloads = slices.DeleteFunc(status.Workloads, isOther)
-	}
-
-	rows, err := f.rows(status)
+	rows, err := f.rows(a, status)
 	switch {
 	case err != nil:
 		return err
 	case f.format == client.FormatJSON:
 		return a.PrintJSON(rows)
 	case f.quiet || f.services:
-		f.printNames(a, status, rows)
+		f.printNames(a, rows)
 		return nil
+	case f.composeFormat == "json":
+		return printContainers(s, rows)
 	}
 
 	err = printInstances(a.Output, rows)
@@ -119,14 +115,37 @@ func (f psFlags) list(s *client.Session, names []string) error {
 	return err
 }
 
-func (f psFlags) rows(status *api.Status) ([]instanceRow, error) {
+// selected returns the status with only the workloads to list.
+func (f psFlags) selected(s *client.Session, names []string) (*api.Status, error) {
+	if len(names) > 0 {
+		deployed, err := deployedOnly(s, names)
+		if len(deployed) == 0 {
+			return new(api.Status), err
+		}
+		return StatusOf(s, deployed)
+	}
+
+	status, err := s.Status(false)
+	if err != nil || f.allProjects {
+		return status, err
+	}
+
+	project, err := s.App.LocalProject()
+	isOther := func(w api.WorkloadStatus) bool { return project.Name != "" && w.Project != project.Name }
+	status.Workloads = slices.DeleteFunc(status.Workloads, isOther)
+	return status, err
+}
+
+func (f psFlags) rows(a *client.App, status *api.Status) ([]instanceRow, error) {
 	rows := replicaRows(status, status.Workloads...)
 	for _, w := range status.Workloads {
-		if f.all && w.Stopped && len(w.Instances) == 0 {
+		if w.Stopped && len(w.Instances) == 0 {
 			r := client.Replica{Key: w.Key, Info: api.InstanceInfo{State: stateStopped}}
 			rows = append(rows, instanceRow{Name: r.Name(), Workload: w.Key, Image: w.Image, Current: true, InstanceInfo: r.Info})
 		}
 	}
+
+	rows = slices.DeleteFunc(withServices(a, status, rows), f.hides)
 	if f.cell == "" {
 		return rows, nil
 	}
@@ -135,14 +154,40 @@ func (f psFlags) rows(status *api.Status) ([]instanceRow, error) {
 	return slices.DeleteFunc(rows, func(r instanceRow) bool { return r.Cell != only.ID }), err
 }
 
-func (f psFlags) printNames(a *client.App, status *api.Status, rows []instanceRow) {
+func (f psFlags) hides(r instanceRow) bool {
+	state := r.dockerState()
+	switch {
+	case len(f.states) > 0:
+		return !slices.Contains(f.states, state)
+	case f.all:
+		return false
+	case f.quiet || f.services || f.composeFormat == "json": // a script takes any line for a container that is up
+		return state != dockerRunning && state != dockerPaused && state != dockerRestarting
+	case f.format == client.FormatJSON:
+		return r.State == stateStopped
+	}
+	return state == dockerExited
+}
+
+func withServices(a *client.App, status *api.Status, rows []instanceRow) []instanceRow {
+	workloads := map[string]*api.WorkloadStatus{}
+	for i, w := range status.Workloads {
+		workloads[w.Key] = &status.Workloads[i]
+	}
+
+	for i, r := range rows {
+		rows[i].project = workloads[r.Workload].Project
+		rows[i].service = serviceName(a, workloads[r.Workload])
+	}
+	return rows
+}
+
+func (f psFlags) printNames(a *client.App, rows []instanceRow) {
 	var names []string
 	for _, r := range rows {
-		switch {
-		case !f.all && !r.isRunning():
-		case f.services:
-			names = append(names, serviceName(a, client.FindWorkload(status, r.Workload)))
-		default:
+		if f.services {
+			names = append(names, r.service)
+		} else {
 			names = append(names, r.Name)
 		}
 	}
@@ -196,6 +241,7 @@ func InstanceRows(status *api.Status, workloads ...api.WorkloadStatus) []instanc
 		for _, r := range client.Replicas(status, w.Key) {
 			i := r.Info
 			row := instanceRow{Name: r.Name(), Workload: w.Key, Host: client.CellName(status, i.Cell), Current: i.Digest == w.Digest, InstanceInfo: i}
+			row.hasHealthCheck = w.HasHealthCheck
 			if row.Current {
 				row.Image = w.Image
 			}
@@ -241,7 +287,8 @@ func hasFixedReplicas(w *api.WorkloadStatus) bool {
 }
 
 func printInstances(w io.Writer, rows []instanceRow) error {
-	t := output.NewTable(w, "NAME", "HOST", "STATE", "RESTARTS", "STOPS", "UP", "IMAGE", "VERSION", "PORTS").Optional("VERSION", "STOPS")
+	t := output.NewTable(w, "NAME", "HOST", "STATE", "RESTARTS", "STOPS", "SERVICE", "STATUS", "IMAGE", "VERSION", "PORTS").
+		Optional("VERSION", "STOPS", "SERVICE")
 	for _, r := range rows {
 		state, version := string(r.State), output.ShortID(r.Digest)
 		if r.ExitCode != nil && *r.ExitCode > 0 {
@@ -251,8 +298,8 @@ func printInstances(w io.Writer, rows []instanceRow) error {
 			version += " (old)"
 		}
 
-		t.Row(r.Name, output.OrDash(r.Host), state, fmt.Sprint(r.Restarts), fmt.Sprint(r.Stops), r.uptime(), output.OrDash(r.Image),
-			output.OrDash(version), output.OrDash(publishedPorts(r.InstanceInfo)))
+		t.Row(r.Name, output.OrDash(r.Host), state, fmt.Sprint(r.Restarts), fmt.Sprint(r.Stops), output.OrDash(r.service), r.dockerStatus(),
+			output.OrDash(r.Image), output.OrDash(version), output.OrDash(publishedPorts(r.InstanceInfo)))
 		if r.State != api.InstanceReady && r.State != api.InstanceEnded {
 			t.Note(r.Reason)
 		}
@@ -327,7 +374,7 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 	}
 
 	fmt.Fprintln(out)
-	if err := printInstances(out, replicaRows(status, *w)); err != nil {
+	if err := printInstances(out, withServices(s.App, status, replicaRows(status, *w))); err != nil {
 		return err
 	}
 

@@ -81,7 +81,7 @@ func resolveConflict(ctx context.Context, a *client.App, s *client.Session, name
 	}
 
 	if !client.InConflict(entries) {
-		return exit.Errorf(exit.Failed, "%s is not in conflict\n  Change it with `colloid apply`.", client.NameOf(key))
+		return exit.Errorf(exit.Failed, "%s is not in conflict\n  To change it, deploy its file.", client.NameOf(key))
 	}
 
 	_ = s.Reveal(entries) // only for showReplaced

@@ -20,7 +20,7 @@ func ScaleCommand(a *client.App) *cobra.Command {
 		Use:   "scale NAME=REPLICAS...",
 		Short: "Change the number of replicas of workloads",
 		Long: `Adds or removes replicas without restarting the others. 0 stops a workload and keeps its volumes. The next
-"colloid apply" restores the number in the file.
+"colloid up" restores the number in the file.
 
 After an automatic rollback, the command scales the version that is running and discards the version that failed. A
 workload whose update has stalled can only be scaled down.`,

@@ -141,7 +141,7 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 		return err
 	}
 
-	goal, sources, err := fileFlags{}.complete(s, all)
+	goal, sources, err := fileFlags{neverPulls: f.files.neverPulls}.complete(s, all)
 	if err != nil {
 		return err
 	}
@@ -149,7 +149,9 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 	goal.Orphans = f.project.orphans()
 	d := deploy.Deployment{Sources: sources}
 	d.Wait.Timeout = fillTimeout
-	return d.Run(ctx, s, goal)
+	err = d.Run(ctx, s, goal)
+	noteStale(s.App, f.project, d.Filled)
+	return err
 }
 
 func redirectOutput(a *client.App, to io.Writer) (restore func()) {

@@ -98,6 +98,7 @@ func (f *upFlags) run(ctx context.Context, a *client.App) error {
 		return err
 	}
 
+	noteMissingDirectories(a, placed, all)
 	began := time.Now()
 	err = f.apply(ctx, a, f.files, placed, all)
 	isDetached := f.detach || f.noStart || !f.Wait.LikeCompose || f.DryRun || f.Format == client.FormatJSON

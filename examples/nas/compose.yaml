@@ -1,7 +1,7 @@
 # A media server whose settings are replicated, and whose library stays on a NAS. It fails over to any host that has
 # mounted the NAS at /mnt/nas. See docs/guides/paths.md.
 #
-#   colloid apply --import-from HOST --wait    # or --start-empty
+#   colloid up --import-from HOST --wait    # or --start-empty
 name: media
 
 x-colloid: {replicate: [/opt/appdata], share: [/mnt/nas]}

@@ -1,5 +1,5 @@
 # A project that brings its own proxy. Nothing in this file is specific to Colloid.
-# Point a DNS name at your hosts, and run: SITE=www.example.com colloid apply --wait
+# Point a DNS name at your hosts, and run: SITE=www.example.com colloid up --wait
 # See docs/guides/own-proxy.md.
 services:
   caddy:

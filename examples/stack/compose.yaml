@@ -1,6 +1,6 @@
 # A visit counter: nginx, an application, a migration job, PostgreSQL and Redis.
 #
-#     colloid apply -f examples/stack/compose.yaml --set DB_PASSWORD=... --wait
+#     colloid up -f examples/stack/compose.yaml --set DB_PASSWORD=... --wait
 name: stack
 
 x-application: &application

@@ -16,6 +16,15 @@ func RollbackAdvice(project string, release uint32) string {
 	return "run `" + Format("colloid rollback %s %d", project, release) + "`"
 }
 
+// ExecAdvice says how a key gets the right to run commands in one project or, if project is "", in one workload.
+func ExecAdvice(project, name string) string {
+	if project != "" {
+		name = project + "-*"
+	}
+	return "To let your key run commands only in " + name + ", have an admin run `" +
+		Format("colloid cluster policy add runnerd %s", "operator NAME KEY "+name) + "`, with the NAME and KEY of `colloid trust operator show`."
+}
+
 // EnvironmentNoProject is the variable that keeps the CLI from looking for a Compose project. A program that runs the CLI sets
 // it, so that a name means the same in every working directory.
 const EnvironmentNoProject = "COLLOID_NO_PROJECT"

@@ -23,6 +23,7 @@ const (
 	BeforeRelease      // has the last data of the release that was replaced
 	BeforeRestore      // has the data that a restore or an import replaced
 	AfterRestore       // has the data that a restore or an import wrote
+	BeforeRun          // has the data from before a one-off job, such as a migration, ran the next release's image
 )
 
 // KindOf treats an unknown reason as manual, so that the snapshots of a later version are kept.
@@ -36,6 +37,8 @@ func KindOf(reason string) Kind {
 		return BeforeRelease
 	case volumepb.ReasonBeforeRestore, volumepb.ReasonBeforeImport, volumepb.ReasonBeforeRepair:
 		return BeforeRestore
+	case volumepb.ReasonBeforeRun:
+		return BeforeRun
 	case volumepb.ReasonAfterRestore:
 		return AfterRestore
 	}
@@ -75,6 +78,7 @@ const (
 
 	undosMin = 8
 	exitsMax = 2
+	runsMin  = 16
 
 	frequentEvery = 5 * time.Minute
 	frequentFor   = 2 * time.Hour
@@ -106,6 +110,7 @@ func (p Policy) Classify(snapshots []Snapshot) []Class {
 	}
 
 	h.keepReleases()
+	h.keepRuns()
 	h.keepUndos()
 	h.keepResults()
 	return h.classes
@@ -195,6 +200,40 @@ func (h history) keepReleases() {
 			h.raise(i, Protected)
 		case count <= api.ReleasesRetained:
 			h.raise(i, Release)
+		}
+	}
+}
+
+// keepRuns keeps the snapshots from before one-off jobs. It must follow keepReleases.
+//
+// A rollback uses the earliest of a release's last hour, which therefore lasts as long as the snapshot that ends that release. The
+// others rank below every release's.
+func (h history) keepRuns() {
+	end, count := -1, 0       // the index of the snapshot that ends the release, which is -1 for the current one
+	earliest := map[int]int{} // by end
+
+	for i, s := range h.snapshots {
+		if s.Kind == BeforeRelease {
+			end = i
+		}
+		if s.Kind != BeforeRun {
+			continue
+		}
+
+		count++
+		if count <= runsMin && h.age(s) < week {
+			h.raise(i, Periodic)
+		}
+		if h.snapshots[max(end, 0)].Time.Sub(s.Time) <= volumepb.RunWindow {
+			earliest[end] = i
+		}
+	}
+
+	for end, i := range earliest {
+		if end < 0 {
+			h.raise(i, Release)
+		} else {
+			h.raise(i, h.classes[end])
 		}
 	}
 }

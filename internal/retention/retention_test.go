@@ -100,3 +100,22 @@ func TestAThinnedHistoryStillCoversMinutesHoursAndDays(t *testing.T) {
 		}
 	}
 }
+
+func TestRunsDisplaceNeitherAReleaseNorTheFirstMigration(t *testing.T) {
+	var p Policy
+	var snapshots []Snapshot
+	runOften := func(start time.Duration) {
+		for n := range time.Duration(40) {
+			snapshots = add(p, snapshots, Snapshot{Time: midnight.Add(start + n*time.Minute), Kind: BeforeRun})
+		}
+	}
+
+	runOften(0)
+	snapshots = add(p, snapshots, Snapshot{Time: midnight.Add(50 * time.Minute), Kind: BeforeRelease, IsGood: true})
+	runOften(day)
+
+	last := len(snapshots) - 1
+	if classes := p.Classify(snapshots); snapshots[last].Time != midnight || classes[last] != Protected || classes[last-1] != Protected || last > runsMin+2 {
+		t.Errorf("%v have the classes %v", snapshots, classes)
+	}
+}

@@ -197,6 +197,8 @@ type WorkloadStatus struct {
 	VolumeGroup string `json:"volume_group,omitempty"`
 	// EveryCell is set for `replicas all`. Such replicas belong to their cells, so their numbers may have gaps or repeat.
 	EveryCell bool `json:"every_cell,omitempty"`
+	// HasHealthCheck is set if its definition has a health check.
+	HasHealthCheck bool `json:"has_health_check,omitempty"`
 }
 
 // InstanceInfo is one instance anywhere in the cluster, from the ep.* keys.

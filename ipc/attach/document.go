@@ -55,6 +55,9 @@ type Request struct {
 	// History selects the logs of all removed instances of Key, or the stored usage samples before the present ones.
 	// With a Digest, it selects the last removed instance of that version.
 	History bool `json:"history,omitempty"`
+	// WholeContainer adds the logs of the removed instances that had the same container, as before a restart. With History, it selects
+	// only the last container of each replica. It concerns only workloads that behave as under Docker.
+	WholeContainer bool `json:"whole_container,omitempty"`
 
 	Previous    bool     `json:"previous,omitempty"`    // logs: read the last removed instance of Key
 	User        string   `json:"user,omitempty"`        // exec: USER[:GROUP]

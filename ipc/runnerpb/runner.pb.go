@@ -1617,8 +1617,9 @@ type Logs struct {
 	TailLines             uint32                 `protobuf:"varint,1,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"` // 0 = everything that is kept
 	SinceUnixMilliseconds uint64                 `protobuf:"varint,2,opt,name=since_unix_milliseconds,json=sinceUnixMilliseconds,proto3" json:"since_unix_milliseconds,omitempty"`
 	Follow                bool                   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
-	PreviousOf            string                 `protobuf:"bytes,4,opt,name=previous_of,json=previousOf,proto3" json:"previous_of,omitempty"` // a workload key: read the log of its last removed instance instead
-	History               bool                   `protobuf:"varint,5,opt,name=history,proto3" json:"history,omitempty"`                        // with previous_of: read those of all its removed instances
+	PreviousOf            string                 `protobuf:"bytes,4,opt,name=previous_of,json=previousOf,proto3" json:"previous_of,omitempty"`              // a workload key: read the log of its last removed instance instead
+	History               bool                   `protobuf:"varint,5,opt,name=history,proto3" json:"history,omitempty"`                                     // with previous_of: read those of all its removed instances
+	WholeContainer        bool                   `protobuf:"varint,6,opt,name=whole_container,json=wholeContainer,proto3" json:"whole_container,omitempty"` // see attach.Request
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -1684,6 +1685,13 @@ func (x *Logs) GetPreviousOf() string {
 func (x *Logs) GetHistory() bool {
 	if x != nil {
 		return x.History
+	}
+	return false
+}
+
+func (x *Logs) GetWholeContainer() bool {
+	if x != nil {
+		return x.WholeContainer
 	}
 	return false
 }
@@ -3236,7 +3244,7 @@ const file_runner_proto_rawDesc = "" +
 	"\ahistory\x18\x02 \x01(\bR\ahistory\"6\n" +
 	"\bResolver\x12\x12\n" +
 	"\x04ipv6\x18\x01 \x01(\bR\x04ipv6\x12\x16\n" +
-	"\x06stream\x18\x02 \x01(\bR\x06stream\"\xb0\x01\n" +
+	"\x06stream\x18\x02 \x01(\bR\x06stream\"\xd9\x01\n" +
 	"\x04Logs\x12\x1d\n" +
 	"\n" +
 	"tail_lines\x18\x01 \x01(\rR\ttailLines\x126\n" +
@@ -3244,7 +3252,8 @@ const file_runner_proto_rawDesc = "" +
 	"\x06follow\x18\x03 \x01(\bR\x06follow\x12\x1f\n" +
 	"\vprevious_of\x18\x04 \x01(\tR\n" +
 	"previousOf\x12\x18\n" +
-	"\ahistory\x18\x05 \x01(\bR\ahistory\"\xee\x01\n" +
+	"\ahistory\x18\x05 \x01(\bR\ahistory\x12'\n" +
+	"\x0fwhole_container\x18\x06 \x01(\bR\x0ewholeContainer\"\xee\x01\n" +
 	"\x04Exec\x12\x1c\n" +
 	"\targuments\x18\x01 \x03(\tR\targuments\x12\x1a\n" +
 	"\bterminal\x18\x02 \x01(\bR\bterminal\x12\x12\n" +

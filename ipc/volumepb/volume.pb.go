@@ -2149,7 +2149,7 @@ type Request struct {
 	Usage  bool   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
 	NoUndo bool   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR, RESTORE: do not save the present data
 	Size   uint64 `protobuf:"varint,70,opt,name=size,proto3" json:"size,omitempty"`                   // IMPORT: the bytes in the archive, or 0 if that is unknown
-	Reason string `protobuf:"bytes,80,opt,name=reason,proto3" json:"reason,omitempty"`                // SNAPSHOT with a label: ReasonBeforeRelease or ReasonBeforeRestore
+	Reason string `protobuf:"bytes,80,opt,name=reason,proto3" json:"reason,omitempty"`                // SNAPSHOT with a label: ReasonBeforeRelease, ReasonBeforeRun or ReasonBeforeRestore
 	Label  *Label `protobuf:"bytes,81,opt,name=label,proto3" json:"label,omitempty"`                  // SNAPSHOT; RESTORE: for the snapshot of the restored data
 	// SNAPSHOT: any state from this time on will do, in Unix nanoseconds, and so will an older one if the volume's interval is
 	// longer than the shortest.

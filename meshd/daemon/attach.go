@@ -200,6 +200,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 		version, _ := strconv.ParseUint(r.Digest, 16, 64) // 0 selects all
 		return &runnerpb.Attach{Id: &runnerpb.InstanceID{Digest: version}, What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{
 			PreviousOf: r.Key, History: r.History, TailLines: r.TailLines, SinceUnixMilliseconds: r.SinceUnixMilliseconds,
+			WholeContainer: r.WholeContainer,
 		}}}, nil
 	}
 
@@ -214,7 +215,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	switch kind {
 	case wire.StreamLogs:
 		command.What = &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{
-			TailLines: r.TailLines, SinceUnixMilliseconds: r.SinceUnixMilliseconds, Follow: r.Follow,
+			TailLines: r.TailLines, SinceUnixMilliseconds: r.SinceUnixMilliseconds, Follow: r.Follow, WholeContainer: r.WholeContainer,
 		}}
 	case wire.StreamExec:
 		command.What = &runnerpb.Attach_Exec{Exec: &runnerpb.Exec{

@@ -89,6 +89,7 @@ func (j *jobs) updateProgress(view *workloadView) {
 func (j *jobs) progressOf(view *workloadView) job.Progress {
 	completion := job.Completion(&view.plan)
 	good, hasGood := j.views.rollout(view).revisions[schema.RolloutGood]
+	isProven := (hasGood && good.digest == view.digest) || (view.spec != nil && j.views.hasBeenGood(view, view.spec))
 	isEmpty := view.spec != nil && view.spec.Replicas == 0
 	// Its dependants wait for what it depends on, as they would if it ran. A restore empties the job between a service and its database.
 	isPassedOver := isEmpty && view.spec.StoppedReplicas == 0 && !view.spec.IsBeingRestored() && j.blocker(view) == nil
@@ -96,7 +97,7 @@ func (j *jobs) progressOf(view *workloadView) job.Progress {
 
 	p := job.Progress{
 		Reached:       completion,
-		HasPassed:     view.isJob() || completion.Has(workload.ConditionCompleted) || (hasGood && good.digest == view.digest),
+		HasPassed:     view.isJob() || completion.Has(workload.ConditionCompleted) || isProven,
 		HasFailed:     isEmpty || cannotRun || completion != 0,
 		HasNoReplicas: isPassedOver,
 	}

@@ -64,7 +64,8 @@ type localInstance struct {
 	fetchPublished clock.Instant
 
 	probation  probation.Timer
-	justPassed bool // the rollout has yet to take note of it
+	failedAt   clock.Instant // when it last exited with an error
+	justPassed bool          // the rollout has yet to take note of it
 }
 
 // exists reports whether the host has the instance. A denial is only a report.
@@ -273,12 +274,18 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 		copyReport(record, l, sv.cells.get(sv.self).Flags)
 		sv.followProbation(view, record, l, record.Restarts > restarts)
 		noteCompletion(record, l)
+
+		if record.Restarts > restarts && l.actual.ExitCode > 0 && !l.spec.Job {
+			record.Recovering = true
+			l.failedAt = sv.host.Now()
+		}
 	case !l.starting && !l.stopping:
 		// The host has no such instance, and no outstanding command explains that.
 		view.endLostRun(record)
 		decide.Vanish(record)
 		record.Ports, record.Pod, record.Fetching, record.Restarts = nil, netip.Addr{}, false, 0
 		record.Started = 0
+		record.Recovering = false
 		if !record.Finished {
 			record.Reason = ""
 		}
@@ -290,8 +297,23 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 		l.since = sv.host.Now()
 	}
 
+	sv.followRecovery(view, record, l)
 	sv.followFetch(view, record, l)
 	sv.runTimers(view, record, l)
+}
+
+// followRecovery notes that an instance has stayed ready since its last failure.
+func (sv *supervisor) followRecovery(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
+	if !record.Recovering || record.State != schema.EndpointReady || !l.exists() {
+		return
+	}
+
+	due := max(l.since, l.failedAt).Add(view.routedSpec(l).Update.MinReady())
+	if due.Reached(sv.host.Now()) {
+		record.Recovering = false
+	} else {
+		sv.wakeAt(view, due)
+	}
 }
 
 // followProbation notes in its record that an instance has passed or failed its probation. A job has none.

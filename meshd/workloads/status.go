@@ -116,6 +116,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 			status.Project = view.spec.Project
 		}
 		status.EveryCell = view.spec.EveryCell
+		status.HasHealthCheck = view.spec.Health.Kind != workload.HealthDefault && view.spec.Health.Kind != workload.HealthNone
 
 		// The plan of a frozen workload counts the replicas that it keeps, and not those that the operator asked for.
 		status.Replicas = view.plan.Desired
@@ -162,6 +163,12 @@ func (r *reporter) factsOf(view *workloadView) *summary.Facts {
 	}
 	if view.spec != nil && view.isTentative() {
 		facts.Probation = view.spec.Update.MinReady()
+	}
+	for cell, instance := range view.instances() {
+		isServing := instance.Digest == view.digest && instance.State == schema.EndpointReady && view.placed(cell, instance.Slot)
+		if isServing && instance.Recovering && view.spec != nil {
+			facts.Recovering = fmt.Sprintf("it has exited with an error, and has not stayed ready for %s since", view.spec.Update.MinReady())
+		}
 	}
 	if r.crashLoops(view) {
 		failures := r.denials.failuresOf(view, view.digest)

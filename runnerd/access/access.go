@@ -102,7 +102,7 @@ func (s *Server) Attach(from *Session, id backend.InstanceID, m *runnerpb.Attach
 	case i.Directory == "":
 		from.Reply(m.Channel, fmt.Errorf("it never ran on this host: it is %s", i.State))
 	default:
-		s.attachLogs(from, m.Channel, []string{i.Directory}, wanted)
+		s.attachInstanceLog(from, m.Channel, i, wanted)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/background"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
@@ -191,6 +192,10 @@ func (s *Server) permitExec(i Instance, grant []byte, r *execRequest) (*backend.
 	}
 
 	operator, err := s.grants.use(grant, i.subject(), r.digest(), signers, time.Now())
+	if errors.Is(err, errUnknownKey) {
+		_, name, _ := workload.SplitKey(i.subject())
+		err = fmt.Errorf("%w. %s", err, cmdline.ExecAdvice(i.Spec.Project, name))
+	}
 	if err != nil {
 		return nil, "", err
 	}

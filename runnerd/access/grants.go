@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"colloid.net/internal/background"
@@ -12,6 +13,8 @@ import (
 	"colloid.net/ipc/grant"
 	"colloid.net/runnerd/policy"
 )
+
+var errUnknownKey = errors.New("no operator of this host has the key")
 
 const (
 	// grantSkew is how far the clock of an operator's machine may be from this host's.
@@ -95,9 +98,10 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 
 	who := p.Operator(claimed.KeyID)
 	if who == nil {
-		return "", fmt.Errorf("no operator of this host has the key %x...: pass the line that `colloid trust operator show` "+
-			"prints to `colloid cluster policy add runnerd` or, if the host pins a root key, become an admin with `colloid trust add`",
-			claimed.KeyID)
+		return "", fmt.Errorf("%w with the ID %x", errUnknownKey, claimed.KeyID)
+	}
+	if !who.Covers(key) {
+		return "", fmt.Errorf("host policy confines operator %s to %s", who.Name, strings.Join(who.Workloads, " and "))
 	}
 
 	signed, err := grant.Verify(raw, who.Key, now)

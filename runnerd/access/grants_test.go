@@ -31,7 +31,8 @@ func signed(t *testing.T, key ed25519.PrivateKey, workload string, expiry time.T
 
 func execPolicy(t *testing.T) *policy.Policy {
 	t.Helper()
-	p, err := policy.Parse("policy", fmt.Appendf(nil, "exec web\noperator anna %x\n", operatorKey(1).Public()))
+	p, err := policy.Parse("policy", fmt.Appendf(nil, "exec web shop-db\noperator anna %x\noperator cron %x shop-*\n",
+		operatorKey(1).Public(), operatorKey(3).Public()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +56,8 @@ func TestGrantsAreRefused(t *testing.T) {
 		{"policy without the workload", "spread.db", signed(t, anna, "spread.db", in(time.Minute), 2), "policy add runnerd 'exec spread.db'"},
 		{"none", "spread.web", nil, "no grant"},
 		{"noise", "spread.web", []byte("x"), "cannot parse"},
-		{"unknown key", "spread.web", signed(t, bert, "spread.web", in(time.Minute), 3), "colloid trust operator show"},
+		{"unknown key", "spread.web", signed(t, bert, "spread.web", in(time.Minute), 3), "no operator of this host"},
+		{"confined key elsewhere", "spread.web", signed(t, operatorKey(3), "spread.web", in(time.Minute), 3), "confines operator cron to shop-*"},
 		{"changed", "spread.web", changed, "signature"},
 		{"wrong workload", "spread.web", signed(t, anna, "stateful.web", in(time.Minute), 4), "is for"},
 		{"expired", "spread.web", signed(t, anna, "spread.web", in(-31*time.Second), 5), "expired"},
@@ -163,4 +165,20 @@ func FuzzParseGrants(f *testing.F) {
 			t.Fatalf("%+v became %+v", g, again)
 		}
 	})
+}
+
+func TestAConfinedOperatorReachesItsOwnWorkloads(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	g, err := openGrants(filepath.Join(t.TempDir(), "grants"), now)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	// The operator's pattern adds nothing to what the policy allows.
+	for key, isAllowed := range map[string]bool{"stateful.shop-db": true, "spread.shop-app": false} {
+		_, err := g.use(signed(t, operatorKey(3), key, now.Add(time.Minute), key[1]), key, [32]byte{}, execPolicy(t), now)
+		if (err == nil) != isAllowed {
+			t.Errorf("%s: %v", key, err)
+		}
+	}
 }

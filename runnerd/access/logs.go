@@ -2,6 +2,8 @@ package access
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
@@ -21,12 +23,27 @@ func (s *Server) attachPreviousLogs(from *Session, channel, digest uint64, m *ru
 		directories = directories[len(directories)-1:]
 	}
 
-	s.attachLogs(from, channel, directories, m)
+	if !m.WholeContainer {
+		s.attachLogs(from, channel, slices.Collect(slices.Chunk(directories, 1)), m)
+		return
+	}
+	s.attachLogs(from, channel, slices.Collect(maps.Values(logs.LastContainers(directories))), m)
 }
 
-// attachLogs serves the logs in the directories of instances, one after the other. Without any, it answers with
-// attach.KindNotFound.
-func (s *Server) attachLogs(from *Session, channel uint64, directories []string, m *runnerpb.Logs) {
+// attachInstanceLog serves the log of an instance that exists.
+func (s *Server) attachInstanceLog(from *Session, channel uint64, i Instance, m *runnerpb.Logs) {
+	var earlier []string
+	if c := logs.ContainerOf(i.Spec, i.ID.Slot); c != "" && m.WholeContainer {
+		retained, _ := logs.Previous(s.process.Directory, i.Key, 0) // an instance's key is valid
+		earlier = logs.LastContainers(retained)[c]
+	}
+
+	s.attachLogs(from, channel, [][]string{append(earlier, i.Directory)}, m)
+}
+
+// attachLogs serves some logs, one after the other. Each consists of the directories of instances, oldest first. Without any, it
+// answers with attach.KindNotFound.
+func (s *Server) attachLogs(from *Session, channel uint64, all [][]string, m *runnerpb.Logs) {
 	if s.logs >= logsMax {
 		from.Reply(channel, fmt.Errorf("%d logs are already being read on this host: close one", logsMax))
 		return
@@ -36,12 +53,14 @@ func (s *Server) attachLogs(from *Session, channel uint64, directories []string,
 		TailLines: m.TailLines, SinceUnixMilliseconds: int64(min(m.SinceUnixMilliseconds, logs.Never)), Follow: m.Follow,
 	}
 	s.attachPipe(from, channel, &s.logs, func(to *pipeSink) error {
-		if len(directories) == 0 {
+		if len(all) == 0 {
 			return to.frame(attach.KindNotFound, []byte("this host has no such log: see `colloid ps`"))
 		}
 
-		for _, directory := range directories {
-			if err := logs.Copy(to.context, directory, options, to); err != nil {
+		for _, directories := range all {
+			last := len(directories) - 1
+			options.Earlier = directories[:last]
+			if err := logs.Copy(to.context, directories[last], options, to); err != nil {
 				return err
 			}
 		}

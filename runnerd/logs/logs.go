@@ -39,6 +39,8 @@ type Options struct {
 	TailLines             uint32 // number of recent lines; 0 = all
 	SinceUnixMilliseconds int64  // not before this time, 0 = all
 	Follow                bool
+	// Earlier has the directories of retained logs that precede this one, oldest first.
+	Earlier []string
 }
 
 // Sink receives log lines. If a method returns an error, Copy stops and returns it.
@@ -55,7 +57,7 @@ var ErrGone = errors.New("the instance no longer exists")
 
 // Copy sends the log in an instance's directory to a sink. Unless Follow is set, it returns after the stored lines.
 func Copy(ctx context.Context, directory string, options Options, to Sink) error {
-	r := &reader{directory: directory, to: to, since: options.SinceUnixMilliseconds}
+	r := &reader{directory: directory, earlier: options.Earlier, to: to, since: options.SinceUnixMilliseconds}
 	defer r.closeAll()
 
 	if r.since < Never {
@@ -123,6 +125,7 @@ func inodeOf(info os.FileInfo) uint64 {
 
 type reader struct {
 	directory string
+	earlier   []string // see Options
 	to        Sink
 	since     int64      // see Options
 	linesLeft int        // how many more lines seek may select, or allLines

@@ -6,29 +6,34 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// part is the place at which reading begins in one of the shim.LogParts.
+// part is the place at which reading begins in one of the shim.LogParts, or in a file of an earlier log.
 type part struct {
-	directory string
-	position  int64
+	directory, name string
+	position        int64
 }
 
 // selectParts returns the parts that have selected lines, oldest first. It leaves none open, because there can be many.
 func (r *reader) selectParts() (parts []part, err error) {
-	for _, directory := range slices.Backward(shim.LogParts(r.directory)) {
+	var all []part
+	for _, directory := range slices.Concat(r.earlier, shim.LogParts(r.directory)) {
+		all = append(all, part{directory: directory, name: shim.FileLogOld}, part{directory: directory, name: shim.FileLog})
+	}
+
+	for _, p := range slices.Backward(all) {
 		if r.linesLeft == 0 {
 			break
 		}
 
-		f, err := openFile(directory, shim.FileLog)
+		f, err := openFile(p.directory, p.name)
 		if err != nil {
-			continue // it has just been pruned
+			continue // it was never written, or has just been pruned
 		}
 
 		// A concurrent rotation turns a file that is already open into a part.
 		isOpen := slices.ContainsFunc(r.kept, func(other *logFile) bool { return other.inode() == f.inode() })
 		if !isOpen {
 			err = r.seek(f)
-			parts = slices.Insert(parts, 0, part{directory, f.position})
+			parts = slices.Insert(parts, 0, part{p.directory, p.name, f.position})
 		}
 
 		f.close()
@@ -48,7 +53,7 @@ func (r *reader) readParts() error {
 	}
 
 	for _, p := range parts {
-		f, err := openFile(p.directory, shim.FileLog)
+		f, err := openFile(p.directory, p.name)
 		if err != nil {
 			continue
 		}

@@ -18,7 +18,8 @@ const (
 	RetentionDefault = 7 * 24 * time.Hour
 
 	// previousName has a directory for each workload key. That has one for each removed instance, which is named by the
-	// time of the removal in Unix nanoseconds, a hyphen and the instance's digest. Each of its shim.LogParts has one too.
+	// time of the removal in Unix nanoseconds, its Container and its digest, with hyphens between them.
+	// Each of its shim.LogParts has one too.
 	previousName = "previous-logs"
 	// workloadBytesMax limits the retained logs of one workload. Each counts as at least logBytesMin.
 	workloadBytesMax = 256 << 20
@@ -47,14 +48,47 @@ func Previous(state, key string, version uint64) (directories []string, err erro
 	return directories, nil
 }
 
+// Container identifies the instances that Docker would run in one container, and whose logs therefore continue each other. It is
+// "" for a workload that does not behave as under Docker.
+type Container string
+
+// ContainerOf returns the container of a replica. spec may be nil.
+func ContainerOf(spec *workload.Spec, slot uint16) Container {
+	if spec == nil || !spec.DockerCompatible {
+		return ""
+	}
+	return Container(fmt.Sprintf("%d.%016x", slot, spec.LayerDigest()))
+}
+
+// LastContainers returns the logs of each replica's last container, among the directories of Previous.
+func LastContainers(directories []string) map[Container][]string {
+	found := map[Container][]string{}
+	last := map[string]Container{} // by slot
+
+	for _, directory := range directories {
+		var c Container
+		if fields := strings.Split(filepath.Base(directory), "-"); len(fields) == 3 {
+			c = Container(fields[1])
+		}
+
+		slot, _, _ := strings.Cut(string(c), ".")
+		if earlier, exists := last[slot]; exists && earlier != c {
+			delete(found, earlier)
+		}
+		last[slot] = c
+		found[c] = append(found[c], directory)
+	}
+	return found
+}
+
 // Retain keeps the log of an instance whose directory is about to be removed. It is best effort and ignores empty logs.
-func Retain(state, key string, version uint64, instance string) {
+func Retain(state, key string, version uint64, c Container, instance string) {
 	info, err := os.Lstat(filepath.Join(instance, shim.FileLog))
 	if _, _, ok := workload.SplitKey(key); !ok || err != nil || info.Size() == 0 {
 		return
 	}
 
-	directory := filepath.Join(state, previousName, key, fmt.Sprintf("%020d-%016x", time.Now().UnixNano(), version))
+	directory := filepath.Join(state, previousName, key, fmt.Sprintf("%020d-%s-%016x", time.Now().UnixNano(), c, version))
 	if os.MkdirAll(directory, 0o700) != nil {
 		return
 	}
@@ -64,7 +98,7 @@ func Retain(state, key string, version uint64, instance string) {
 	}
 
 	for _, part := range shim.LogParts(instance) {
-		_ = os.Rename(part, filepath.Join(filepath.Dir(directory), fmt.Sprintf("%s-%016x", filepath.Base(part), version)))
+		_ = os.Rename(part, filepath.Join(filepath.Dir(directory), fmt.Sprintf("%s-%s-%016x", filepath.Base(part), c, version)))
 	}
 }
 

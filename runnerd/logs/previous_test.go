@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/shim"
 )
@@ -21,7 +22,7 @@ func TestRetainedLogsGoByAgeAndForSpace(t *testing.T) {
 		t.Fatal(err)
 	}
 	for version := range uint64(3) {
-		Retain(state, "spread.web", 1+version, instance)
+		Retain(state, "spread.web", 1+version, "", instance)
 	}
 
 	for _, step := range []struct {
@@ -101,7 +102,29 @@ func TestARunningInstanceKeepsMoreThanTwoFiles(t *testing.T) {
 	Prune(state, []string{instance}, time.Unix(0, newest), func() bool { return false })
 	expect("after the retention", Options{}, lines-2*perFile, instance)
 
-	Retain(state, "spread.web", 1, instance)
+	Retain(state, "spread.web", 1, "", instance)
 	directories, _ := Previous(state, "spread.web", 0)
 	expect("after its removal", Options{}, lines-2*perFile, directories...)
+	expect("in the next instance", Options{Earlier: directories, TailLines: perFile + 9}, perFile+9, t.TempDir())
+}
+
+func TestALogEndsWithItsContainer(t *testing.T) {
+	state, instance := t.TempDir(), t.TempDir()
+	os.WriteFile(filepath.Join(instance, shim.FileLog), []byte("line\n"), 0o600)
+	spec := &workload.Spec{DockerCompatible: true}
+	retain := func(slot uint16) {
+		Retain(state, "spread.web", spec.InstanceDigest(), ContainerOf(spec, slot), instance)
+	}
+
+	retain(0)
+	spec.Recreation++
+	retain(0)
+	retain(1)
+	spec.Generation++
+	retain(0)
+
+	all, _ := Previous(state, "spread.web", 0)
+	if last := LastContainers(all); len(last) != 2 || !slices.Equal(last[ContainerOf(spec, 0)], []string{all[1], all[3]}) {
+		t.Errorf("got %v", last)
+	}
 }

@@ -19,12 +19,21 @@ const OperatorsMax = 64
 type Operator struct {
 	Name string
 	Key  ed25519.PublicKey
+	// Workloads confines the operator to some patterns, like those of Policy.Exec. Without any, only those apply.
+	Workloads []string
+}
+
+// Covers reports whether the operator's own patterns allow a workload.
+func (o *Operator) Covers(key string) bool {
+	return len(o.Workloads) == 0 || matchesWorkload(o.Workloads, key)
 }
 
 // AllowsExec reports whether operators may use exec and cp on a workload. The default is false.
-func (p *Policy) AllowsExec(key string) bool {
+func (p *Policy) AllowsExec(key string) bool { return matchesWorkload(p.Exec, key) }
+
+func matchesWorkload(patterns []string, key string) bool {
 	_, name, _ := strings.Cut(key, ".")
-	return slices.ContainsFunc(p.Exec, func(pattern string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		full, _ := path.Match(pattern, key)
 		short, _ := path.Match(pattern, name)
 		return full || short
@@ -48,20 +57,26 @@ func (p *parser) exec(s *syntax.Statement) {
 		return
 	}
 
-	for _, word := range s.Arguments {
+	p.policy.Exec = p.appendWorkloads(p.policy.Exec, s, 0)
+}
+
+// appendWorkloads adds the patterns among the arguments of a statement, from some index on.
+func (p *parser) appendWorkloads(patterns []string, s *syntax.Statement, first int) []string {
+	for _, word := range s.Arguments[first:] {
 		_, err := path.Match(word.Text, "")
 		validPattern := err == nil && word.Text != "" && len(word.Text) <= grant.NameMax
-		if !validPattern || len(p.policy.Exec) >= patternsMax {
-			p.errorf(word.Position, "exec is %s, expected a workload as in web or spread.web, in which * stands for any "+
-				"characters, at most %d", syntax.Quote(word.Text), patternsMax)
+		if !validPattern || len(patterns) >= patternsMax {
+			p.errorf(word.Position, "%s is %s, expected a workload as in web or spread.web, in which * stands for any "+
+				"characters, at most %d", s.Name, syntax.Quote(word.Text), patternsMax)
 			continue
 		}
-		p.policy.Exec = append(p.policy.Exec, word.Text)
+		patterns = append(patterns, word.Text)
 	}
+	return patterns
 }
 
 func (p *parser) operator(s *syntax.Statement) {
-	if s.Block || len(s.Arguments) != 2 {
+	if s.Block || len(s.Arguments) < 2 {
 		p.errorf(s.Position, "operator needs a name and a key, as `colloid trust operator show` prints them")
 		return
 	}
@@ -79,6 +94,6 @@ func (p *parser) operator(s *syntax.Statement) {
 	case len(p.policy.Operators) >= OperatorsMax:
 		p.errorf(s.Position, "more than %d operators", OperatorsMax)
 	default:
-		p.policy.Operators = append(p.policy.Operators, Operator{Name: name, Key: key})
+		p.policy.Operators = append(p.policy.Operators, Operator{Name: name, Key: key, Workloads: p.appendWorkloads(nil, s, 2)})
 	}
 }

@@ -47,7 +47,7 @@ func TestOperatorsAreNamedByWholeKeys(t *testing.T) {
 	}
 
 	for _, text := range []string{
-		"operator anna", "operator anna abcd", "operator anna " + strings.Repeat("00", 32), "operator anna " + key + " x",
+		"operator anna", "operator anna abcd", "operator anna " + strings.Repeat("00", 32), "operator anna " + key + " [",
 		"operator anna " + key + "\noperator berta " + key, "exec", "exec [", "exec web {\n}", "operator anna { key x\n}",
 		"operator " + strings.Repeat("n", 65) + " " + key,
 	} {

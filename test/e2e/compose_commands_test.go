@@ -103,3 +103,27 @@ func TestCopyRepairsAServiceInAnyState(t *testing.T) {
 	f.check(f.n.WritePolicy(0, f.n.basicPolicy(f.n.Cluster)+"exec job.*\n"))
 	f.expect(1, "colloid cp bad db:/seed/file", "disabled for stateful.shop-db")
 }
+
+const chainedProject = `name: shop
+x-box: &box {image: %q, stop_signal: SIGKILL}
+services:
+  db: {<<: *box, volumes: ["./data:/data"]}
+  app: {<<: *box, depends_on: [db], volumes: ["./data:/data"]}
+`
+
+func TestRollbackUndoesTheMigrationOfARun(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	t.Parallel()
+	f := startWithBox(t, chainedProject)
+	f.shell("mkdir data; seq 1000 >data/rows; colloid up --wait", "data is stale from now on", "Rename the directory")
+	f.shell("mv data data.old; colloid exec db sh -c 'echo 1001 >>/data/rows'")
+
+	f.shell("colloid down; colloid up -d; ! colloid releases | grep '^2 '")
+
+	f.n.registry.Push(t, "box:1", differential.Images(t)["volume"])
+	const migrate, count = "colloid run --rm app sh -c 'seq 10 >/data/rows' 2>said; ", "colloid exec db wc -l /data/rows"
+	f.shell("colloid pull; "+migrate+"$(grep -o 'colloid restore[^`]*' said) --yes; "+count, "1001 ")
+	f.shell(migrate+migrate+"colloid up -d; "+count, "10 ")
+	f.shell("colloid rollback --with-data --yes --wait; "+count, "just before a one-off job", "1001 ")
+}

@@ -103,7 +103,7 @@ func TestComposeDataDirectory(t *testing.T) {
 		f.write(kind+"/compose.yaml", fmt.Sprintf(dataProject, f.n.in("idle:1"), "", kind))
 		apply, app := "colloid apply -f "+kind+"/compose.yaml", kind+"-app"
 
-		f.expect(1, "PATH=$PWD/lossy:$PATH "+apply, "./data is the volume "+kind+"-data", "filling volume", "Apply again")
+		f.expect(1, "PATH=$PWD/lossy:$PATH "+apply, "./data is the volume "+kind+"-data", "filling volume", "Deploy again")
 		f.until("colloid status "+app, "waiting for the data of volume "+kind+"-data")
 
 		f.shell(apply, "filling volume", app+" unchanged")

@@ -186,7 +186,6 @@ func (p team) console() {
 
 func (p team) addDeployKey() {
 	add := "colloid trust add ci " + p.newKey("ci") + " --prefix shop-"
-	p.expect(2, add, "--ssh-key")
 	p.shell(`ssh-keygen -q -t ed25519 -N '' -f ci/id; sed 's|/id$|/ci/id|' ssh_config >ci/ssh_config
 		mkdir ci/bin; sed 's|/ssh_config|/ci&|' bin/ssh >ci/bin/ssh; chmod +x ci/bin/ssh`)
 	p.shell(add+" --ssh-key ci/id.pub", "+ the SSH key of ci")

@@ -106,3 +106,18 @@ func TestDependencies_OptionalOneIsAwaitedOnlyForItsRetries(t *testing.T) {
 	s.expectImages("spread.app", "/bin/a")
 	s.expectState("spread.strict", "waiting")
 }
+
+func TestDependencies_ANewContainerHasNoProbationToAwait(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	d := workload.Dependency{Name: "db"}
+	s.release("spread.db", "/bin/a", 0)
+	s.release("spread.app", "/bin/a", 30*time.Second, dependingOn(d))
+
+	register, _ := s.first().cell.Store().Get([]byte("spread.db"))
+	d.Outdated = register.DotDigest()
+	recreate := func(w *workload.Spec) { w.Recreation++ }
+	s.release("spread.db", "/bin/a", 0, recreate)
+	s.release("spread.app", "/bin/a", 5*time.Second, recreate, dependingOn(d))
+	s.expectImages("spread.app", "/bin/a", "/bin/a")
+}

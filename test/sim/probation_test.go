@@ -252,3 +252,17 @@ func TestUpdate_OldPortStaysPublishedWhileItsRevisionRuns(t *testing.T) {
 		release(82, time.Second, false)
 	})
 }
+
+func TestProbation_AServiceIsNotOKRightAfterACrash(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	s.release("spread.web", "/bin/a", 30*time.Second)
+
+	s.first().Crash("spread.web")
+	s.pass(6 * time.Second)
+	s.expectImages("spread.web", "/bin/a")
+	s.expectState("spread.web", api.WorkloadStarting)
+
+	s.pass(10 * time.Second)
+	s.expectState("spread.web", api.WorkloadOK)
+}

@@ -213,7 +213,7 @@ func (g *group) requestedSnapshot(ctx context.Context, q *volumepb.Request, resu
 	}
 
 	// A later snapshot might hold what the release has written.
-	if why.Reason == volumepb.ReasonBeforeRelease {
+	if volumepb.PrecedesNewCode(why.Reason) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, volumepb.FixTimeout, fmt.Errorf("the volume was busy for %v", volumepb.FixTimeout))
 		defer cancel()

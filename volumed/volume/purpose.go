@@ -14,7 +14,7 @@ var Scheduled filereplica.Purpose
 // PurposeOf returns why a client asks for a snapshot.
 func PurposeOf(q *volumepb.Request) (filereplica.Purpose, error) {
 	label := LabelOf(q)
-	isKnown := q.Reason == volumepb.ReasonBeforeRelease || q.Reason == volumepb.ReasonBeforeRestore
+	isKnown := volumepb.PrecedesNewCode(q.Reason) || q.Reason == volumepb.ReasonBeforeRestore
 	switch {
 	case q.Label == nil && q.Automatic:
 		return Scheduled, nil

@@ -79,7 +79,7 @@ const restartProject = (name, workloads) => ({
 
 const scale = w => ({
   verb: 'Scale', subject: f.nameOf(w.key), body: {name: 'scale', target: w.key},
-  text: 'Adds or removes replicas without restarting the others. The next `colloid apply` restores the number in the file.',
+  text: 'Adds or removes replicas without restarting the others. The next `colloid up` restores the number in the file.',
   prompt: 'Replicas', input: {name: 'replicas', type: 'number', min: 0, max: 65535, value: w.replicas},
   consequences: () => ({lost: ['If you scale down: the connections of the removed replicas, and their files outside volumes'],
     kept: keptVolumes([w])}),

@@ -30,6 +30,40 @@ type Destination struct {
 	User string // empty: ssh's default
 	Host string // a name, an alias from ssh's configuration, or an IP address without brackets
 	Port uint16 // 0: ssh's default
+
+	isLocal bool // see Locally
+}
+
+// IsLocalhost reports whether the operator means this machine itself. With a port, localhost is a tunnel or a virtual machine.
+func (d Destination) IsLocalhost() bool {
+	isOtherUser := d.User != "" && d.User != "root"
+	return d.Host == "localhost" && d.Port == 0 && !isOtherUser
+}
+
+// Locally returns a destination that runs its commands on this machine, as this user and without ssh. It does not equal d.
+func (d Destination) Locally() Destination {
+	d.isLocal = true
+	return d
+}
+
+// localPath is the PATH of a login. That of a cron job lacks the administrator's programs.
+const localPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+// command returns the program that runs some words on the destination.
+func (d Destination) command(moreOptions, words []string) (*exec.Cmd, error) {
+	if d.isLocal {
+		// As over SSH, the command gets neither the operator's variables nor the working directory.
+		command := uninterruptible(words[0], words[1:])
+		command.Dir = "/"
+		command.Env = []string{"PATH=" + localPath, "HOME=" + os.Getenv("HOME")}
+		return command, nil
+	}
+
+	program, err := exec.LookPath("ssh")
+	if err != nil {
+		return nil, fmt.Errorf("%w: install OpenSSH's client", err)
+	}
+	return uninterruptible(program, slices.Concat(moreOptions, d.arguments(Quote(words...)))), nil
 }
 
 // namePattern matches user and host names. It excludes a leading "-", which ssh would take for an option, and
@@ -168,12 +202,12 @@ func (d Destination) StartFresh(words ...string) (*Process, error) {
 }
 
 func (d Destination) start(moreOptions, words []string) (*Process, error) {
-	program, err := exec.LookPath("ssh")
+	command, err := d.command(moreOptions, words)
 	if err != nil {
-		return nil, fmt.Errorf("%w: install OpenSSH's client", err)
+		return nil, err
 	}
 
-	p := &Process{command: uninterruptible(program, slices.Concat(moreOptions, d.arguments(Quote(words...)))), exited: make(chan struct{})}
+	p := &Process{command: command, exited: make(chan struct{})}
 
 	// StdoutPipe would discard unread output when ssh exits.
 	output, childOutput, err := os.Pipe()
@@ -309,7 +343,7 @@ const controlPathMax = 80
 func (d Destination) Share() *Login {
 	l := &Login{destination: d}
 	isUsable := len(os.TempDir()) < controlPathMax-len("/colloid-0123456789/ssh") && plainWord.MatchString(os.TempDir())
-	if runtime.GOOS != "windows" && isUsable {
+	if runtime.GOOS != "windows" && isUsable && !d.isLocal {
 		l.directory, _ = os.MkdirTemp("", "colloid-") // sharing is optional
 	}
 	return l

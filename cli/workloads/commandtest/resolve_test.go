@@ -24,7 +24,7 @@ func TestResolvePrintsDiscardedValue(t *testing.T) {
 			t.Errorf("the chosen value is reported as replaced: %q", r.Errors)
 		}
 
-		d.Run("", "resolve", "web", "--take", "1").ExpectError(t, exit.Failed, "not in conflict", "apply")
+		d.Run("", "resolve", "web", "--take", "1").ExpectError(t, exit.Failed, "not in conflict", "deploy its file")
 	})
 }
 

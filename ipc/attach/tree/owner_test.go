@@ -11,7 +11,7 @@ import (
 	"colloid.net/internal/testenv"
 )
 
-func TestOwnersAreKeptOrReported(t *testing.T) {
+func TestOwnersAreKeptOnRequest(t *testing.T) {
 	testenv.Needs(t, testenv.OtherUsers)
 
 	from := t.TempDir()
@@ -45,7 +45,7 @@ func TestOwnersAreKeptOrReported(t *testing.T) {
 			got += fmt.Sprintf("%d:%d ", stat.Uid, stat.Gid)
 		}
 
-		if got != c.want || (result.Lost() == "") != (c.want == kept) {
+		if got != c.want || result.Lost() != "" {
 			t.Errorf("%+v: the owners are %s, with the report %q", c, got, result.Lost())
 		}
 	}

@@ -36,8 +36,6 @@ type Result struct {
 	Entries int
 	Bytes   int64
 	Skipped int // symlinks that point outside the tree
-	// Merged counts the entries whose owner differed from the first entry's, although all now belong to the receiver.
-	Merged int
 	// Disowned counts the entries that could not be given the owner that they were to keep.
 	Disowned int
 }
@@ -47,9 +45,6 @@ func (r Result) Lost() string {
 	var parts []string
 	if r.Skipped > 0 {
 		parts = append(parts, fmt.Sprintf("skipped %d links pointing outside the copied directory", r.Skipped))
-	}
-	if r.Merged > 0 {
-		parts = append(parts, fmt.Sprintf("%d entries had another owner than the rest; keep owners with --archive", r.Merged))
 	}
 	if r.Disowned > 0 {
 		parts = append(parts, fmt.Sprintf("%d entries lost their owner, which the receiving user may not assign", r.Disowned))
@@ -139,7 +134,6 @@ type receiver struct {
 	result  Result
 
 	owners Owners
-	first  *tar.Header
 }
 
 func (r *receiver) keepsOwner(header *tar.Header) bool {
@@ -152,9 +146,6 @@ func (r *receiver) keepsOwner(header *tar.Header) bool {
 // setOwner sets the owner of an extracted entry, or counts it as lost.
 func (r *receiver) setOwner(name string, header *tar.Header) {
 	if !r.keepsOwner(header) {
-		if header.Uid != r.first.Uid || header.Gid != r.first.Gid {
-			r.result.Merged++
-		}
 		return
 	}
 
@@ -262,10 +253,6 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 		if strings.HasPrefix(record, "GNU.sparse.") { // a few bytes of archive would fill a disk with zeros
 			return fmt.Errorf("archive entry %.100q is refused: sparse files are not supported", header.Name)
 		}
-	}
-
-	if r.first == nil {
-		r.first = header
 	}
 
 	name, err := r.place(header)

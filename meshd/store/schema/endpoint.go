@@ -67,6 +67,9 @@ type EndpointInstance struct {
 	MustStay  bool // its predecessor served without exiting, so even an exit with code 0 is a failure
 	Failed    bool // has ended by itself, or has missed its deadline while its predecessor had to stay stopped
 
+	// Recovering is set from a failure until the instance has stayed ready for min_ready. No decision reads it.
+	Recovering bool
+
 	Restarts uint16
 	Stops    uint16 // how often Colloid has stopped an instance of the replica; no decision reads it
 	ExitCode int32  // of the last exit; -1 = unknown
@@ -138,10 +141,10 @@ const (
 	listMax = 16
 )
 
-func (i *EndpointInstance) flags() [13]*bool {
+func (i *EndpointInstance) flags() [14]*bool {
 	return [...]*bool{
 		&i.Current, &i.Proven, &i.Replaces, &i.Prepared, &i.Overdue, &i.Passed, &i.Finished, &i.Fetching, &i.Lapsed, &i.Removed,
-		&i.Tentative, &i.MustStay, &i.Failed,
+		&i.Tentative, &i.MustStay, &i.Failed, &i.Recovering,
 	}
 }
 

@@ -26,6 +26,7 @@ type Facts struct {
 	Invalid     string // why the spec cannot be used
 	CrashLoop   string // how it keeps failing, although other cells have been tried
 	Retrying    string // how an earlier attempt of an unfinished job has failed
+	Recovering  string // why a ready instance of a service may not stay
 	Waiting     string // why a replica is deliberately not started
 	Unsatisfied string // why a replica has no suitable cell
 	Preparing   string // why an image is not there yet
@@ -138,6 +139,8 @@ func (f *Facts) progress(w *api.WorkloadStatus, servesOld bool) (state api.Workl
 		return api.WorkloadUnsatisfied, f.Unsatisfied
 	case isReady && f.Probation > 0:
 		return api.WorkloadUpdating, fmt.Sprintf("on probation until it has been ready for %s", f.Probation)
+	case isReady && f.Recovering != "":
+		return api.WorkloadStarting, f.Recovering
 	case isReady:
 		return api.WorkloadOK, ""
 	case hasEnded:

@@ -57,7 +57,7 @@ writing to a mounted file:
 an edit of a mounted file before the next apply:
   result: announced
   colloid: site
-  text: as a copy, which each apply updates
+  text: as a copy, which each deploy updates
 writes reach the local directory:
   result: announced
   colloid: "no"
@@ -244,3 +244,39 @@ the host name is in /etc/hosts without a network:
   result: announced
   colloid: "yes"
   text: "its own host name resolves to 127.0.1.1"
+a script that archives a data directory:
+  result: announced
+  colloid: "exit 0 old"
+  text: "is stale, and no service sees its changes"
+a script that dumps into a mounted directory:
+  result: announced
+  colloid: "exit 0"
+  text: "files that the job writes to /backups stay in the cluster"
+a script that restores from a mounted directory:
+  result: announced
+  colloid: "exit 1 new"
+  text: "/backups is a volume in the cluster, and shares no files"
+a script that renews a certificate:
+  result: announced
+  colloid: "exit 0 old"
+  text: "keeps its deployed copy"
+a script that resets a data directory:
+  result: announced
+  colloid: "exit 0 rows"
+  text: "does not exist, but its volume backups-data keeps its data"
+start of a service whose dependency is stopped:
+  result: refused
+  colloid: "no"
+  text: "it would wait for upgrades-db, which is stopped"
+logs after down:
+  result: intended
+  colloid: "yes"
+  text: "The project stays in the cluster, and shows its last logs until the next `up`"
+ps -a after down:
+  result: intended
+  colloid: "yes"
+  text: "The project stays in the cluster, so its services are listed as exited"
+cp of a directory with the setgid bit:
+  result: announced
+  colloid: "no"
+  text: "the copy is incomplete"

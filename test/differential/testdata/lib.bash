@@ -37,6 +37,12 @@ execute() { $COMPOSE exec -T "$@"; }
 run() { $COMPOSE run --rm -T "$@"; }
 logs() { $COMPOSE logs --no-log-prefix "$1"; }
 
+# script CASE COMMAND runs standard input as a script. The case has its exit status, and what the command then prints.
+script() {
+	timeout 180 bash -euc "$(cat)" </dev/null >&2
+	see "$1" "echo exit $?; $2"
+}
+
 # attempt SERVICE... starts those of the services whose dependencies allow it.
 attempt() {
 	control up --no-start

@@ -19,7 +19,7 @@ export function workloads() {
   })).sort((a, b) => f.compare(a.name, b.name));
   const title = ui.heading('Workloads', 'Containers, modules and processes that the cluster should run');
   if (!all.length) {
-    return [title, ui.card('', ui.empty('workloads', 'No workloads yet', 'Run `colloid apply -f compose.yaml`.'))];
+    return [title, ui.card('', ui.empty('workloads', 'No workloads yet', 'Run `colloid up -d` beside a Compose file.'))];
   }
   const {query, group = 'All'} = store.view;
   const found = all.filter(w => f.matches(query, w.key, w.project, f.shortImage(w.image), f.label(w.state)));

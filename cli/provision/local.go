@@ -1,0 +1,79 @@
+package provision
+
+import (
+	"cmp"
+	"errors"
+	"net"
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/exit"
+)
+
+// resolveLocalhost replaces localhost among some destinations with this machine's address, which the other hosts and operators
+// can use too. Only the context records that this host needs no SSH.
+func resolveLocalhost(a *client.App, target *client.Context, destinations []ssh.Destination) error {
+	at := slices.IndexFunc(destinations, ssh.Destination.IsLocalhost)
+	if at < 0 {
+		return nil
+	}
+
+	machine := client.MachineID()
+	if machine == "" {
+		return exit.Errorf(exit.Usage, "this machine cannot be a host, because it does not run Linux with systemd\n"+
+			"  Name a server, as in `colloid init root@host1`.")
+	}
+
+	if target.Local.Machine != machine { // otherwise the command is being repeated
+		address, err := ownAddress()
+		if err != nil {
+			return exit.Errorf(exit.Failed, "find this machine's address: %w", err)
+		}
+		target.Local = client.LocalHost{Host: address, Machine: machine}
+	}
+
+	destinations[at] = ssh.Destination{User: "root", Host: target.Local.Host}
+	if !a.Root {
+		destinations[at].User = a.Variable("USER")
+	}
+
+	a.Select(target)
+	return nil
+}
+
+// ownAddress returns the source address of this machine's default route, or else any address at which a neighbour may reach it.
+func ownAddress() (string, error) {
+	for _, elsewhere := range []string{"192.0.2.1:9", "[2001:db8::1]:9"} {
+		if socket, err := net.Dial("udp", elsewhere); err == nil { // this sends nothing
+			socket.Close()
+			return socket.LocalAddr().(*net.UDPAddr).IP.String(), nil
+		}
+	}
+
+	all, err := net.InterfaceAddrs()
+	for _, address := range all {
+		if network, ok := address.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
+			return network.IP.String(), nil
+		}
+	}
+	return "", cmp.Or(err, errors.New("no interface has one"))
+}
+
+// warnOfLocalKeys names the risks of keeping the operator's keys on a host.
+func (c *change) warnOfLocalKeys() {
+	directory, err := c.app.PrivatePath()
+	if err != nil || !slices.ContainsFunc(c.target.Cells, c.target.IsLocal) {
+		return
+	}
+
+	if len(c.file.Hosts) == 1 {
+		c.app.Talk("warning: your keys are only on this host, and Colloid's backups do not include them\n"+
+			"  Keep a copy of %s and of %s on another machine.", directory, c.path)
+		return
+	}
+
+	c.app.Talk("warning: your keys are on this host, so an intruder here would control all hosts, and losing this host loses the keys\n"+
+		"  To move them, copy %s to ~/.config/colloid on your own machine, and %s to any directory there.\n"+
+		"  Check that `colloid status` works in that directory, and then delete %[1]s here.", directory, c.path)
+}

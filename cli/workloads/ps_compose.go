@@ -1,0 +1,171 @@
+package workloads
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// Docker's states of a container.
+const (
+	dockerCreated    = "created"
+	dockerRunning    = "running"
+	dockerPaused     = "paused"
+	dockerRestarting = "restarting"
+	dockerRemoving   = "removing"
+	dockerExited     = "exited"
+	dockerDead       = "dead" // here, its host cannot say whether it runs
+)
+
+var dockerStates = []string{dockerCreated, dockerRunning, dockerPaused, dockerRestarting, dockerRemoving, dockerExited, dockerDead}
+
+func (f *psFlags) parseComposeFlags() error {
+	for _, filter := range f.filters {
+		state, isState := strings.CutPrefix(filter, "status=")
+		if !isState {
+			return exit.Errorf(exit.Usage, "--filter is %.40q, expected status=STATE", filter)
+		}
+		f.states = append(f.states, state)
+	}
+
+	for _, state := range f.states {
+		if !slices.Contains(dockerStates, state) {
+			return exit.Errorf(exit.Usage, "unknown status %.40q, expected one of %s", state, strings.Join(dockerStates, ", "))
+		}
+	}
+
+	if f.composeFormat != "table" && f.composeFormat != "json" {
+		return exit.Errorf(exit.Usage, "ps does not support templates in --format\n  Use --format json, and select the fields with jq.")
+	}
+	return nil
+}
+
+func (r instanceRow) dockerState() string {
+	switch r.State {
+	case api.InstancePaused:
+		return dockerPaused
+	case api.InstanceBackoff:
+		return dockerRestarting
+	case api.InstanceStopping:
+		return dockerRemoving
+	case api.InstanceEnded, api.InstanceFailed, stateStopped:
+		return dockerExited
+	case api.InstanceUnreachable, api.InstanceUnsupervised, api.InstanceUnknown:
+		return dockerDead
+	}
+
+	if r.isRunning() {
+		return dockerRunning
+	}
+	return dockerCreated
+}
+
+// dockerHealth returns the result of a running container's health check, or "" if it has none.
+func (r instanceRow) dockerHealth() string {
+	switch {
+	case !r.hasHealthCheck || r.dockerState() != dockerRunning:
+		return ""
+	case r.State == api.InstanceUnready:
+		return "unhealthy"
+	case r.State == api.InstanceStarting:
+		return "starting"
+	}
+	return "healthy"
+}
+
+// dockerStatus returns the column STATUS of `docker compose ps`, without the facts that the hosts do not report.
+func (r instanceRow) dockerStatus() string {
+	up := "Up"
+	if !r.Started.IsZero() {
+		up += " " + output.Duration(max(0, int64(time.Since(r.Started).Seconds())))
+	}
+
+	switch state, health := r.dockerState(), r.dockerHealth(); {
+	case health == "starting":
+		return up + " (health: starting)"
+	case health != "":
+		return up + " (" + health + ")"
+	case state == dockerRunning:
+		return up
+	case state == dockerPaused:
+		return up + " (Paused)"
+	case state == dockerDead:
+		return "Unknown"
+	case state == dockerExited && r.ExitCode != nil:
+		return fmt.Sprintf("Exited (%d)", *r.ExitCode)
+	default:
+		return strings.ToUpper(state[:1]) + state[1:]
+	}
+}
+
+// container is one line of `docker compose ps --format json`.
+type container struct {
+	ID, Name, Names, Image string
+	Project, Service       string
+	State, Health, Status  string
+	ExitCode               int // -1 if it is unknown
+	Ports                  string
+	Publishers             []publisher
+}
+
+type publisher struct {
+	URL                       string
+	TargetPort, PublishedPort uint16
+	Protocol                  string
+}
+
+func printContainers(s *client.Session, rows []instanceRow) error {
+	registers, err := s.ReadAll()
+	if err != nil {
+		return err
+	}
+
+	specs := registers.Specs()
+	encoder := json.NewEncoder(s.App.Output)
+	encoder.SetEscapeHTML(false)
+
+	for _, r := range rows {
+		c := container{
+			ID: r.Name, Name: r.Name, Names: r.Name, Image: r.Image, Project: r.project, Service: r.service,
+			State: r.dockerState(), Health: r.dockerHealth(), Status: r.dockerStatus(), Publishers: []publisher{},
+		}
+		if c.State == dockerExited {
+			c.ExitCode = *cmp.Or(r.ExitCode, new(-1))
+		}
+		if spec := specs[r.Workload]; spec != nil {
+			c.addDefinition(spec)
+		}
+
+		if err := encoder.Encode(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *container) addDefinition(spec *workload.Spec) {
+	c.Project = spec.WrittenProject()
+
+	var texts []string
+	for _, port := range spec.EachPort() {
+		if port.Host == 0 || c.State != dockerRunning {
+			continue
+		}
+
+		address := cmp.Or(port.Address, netip.IPv4Unspecified())
+		protocol := map[workload.Protocol]string{workload.TCP: "tcp", workload.UDP: "udp"}[port.Protocol]
+		c.Publishers = append(c.Publishers, publisher{address.String(), port.Container, port.Host, protocol})
+		texts = append(texts, fmt.Sprintf("%s->%d/%s", netip.AddrPortFrom(address, port.Host), port.Container, protocol))
+	}
+	c.Ports = strings.Join(texts, ", ")
+}

@@ -1,0 +1,72 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
+	"colloid.net/test/e2e/debimage"
+)
+
+const serverProject = `x-box: &box {image: localhost/box:1, stop_signal: SIGKILL, command: sh -c "echo started; exec httpd -f -h /data"}
+services:
+  db: {<<: *box, volumes: ["./data:/data"], x-colloid: {ingress: shop.test port=80 tls=local}}
+`
+
+// The operator has only a server, and follows the README there.
+func TestOperatorWorksOnTheServer(t *testing.T) {
+	testenv.Full(t)
+	needHosts(t)
+	t.Parallel()
+	f := startHosts(t, 2)
+	server, second := f.host(1), f.host(2)
+	says := func(h *cluster.Host, script string, words ...string) {
+		t.Helper()
+		said := f.on(h, "exec 2>&1; mkdir -p shop; cd shop; "+script)
+		for _, word := range words {
+			if !strings.Contains(said, word) {
+				t.Errorf("%s does not say %q:\n%s", script, word, said)
+			}
+		}
+	}
+
+	f.write("compose.yaml", serverProject)
+	f.check(tarball.WriteToFile(f.path("box.tar"), name.MustParseReference("localhost/box:1"), debimage.Image(t, v1.Config{})))
+	f.shell("tar -chf - v1 box.tar compose.yaml | ssh root@host1 'mkdir shop; tar -C shop -xf -'")
+
+	says(server, "sh v1/install.sh v1", "colloid init localhost")
+	says(server, "colloid init localhost; colloid init root@localhost; cat colloid.cluster", "root@"+server.Address.String(), "Keep a copy")
+	says(server, "colloid", "Usage:")
+	says(server, "mkdir data; echo old >data/index.html; colloid images load box.tar; colloid up --wait", "is synchronous", "https://shop.test")
+	says(server, `install -d -o colloid-backup /var/backups/colloid; systemctl restart colloid-backup
+		colloid cluster policy add backup 'destination /var/backups/colloid' 'password "a long random phrase"'; colloid backups now`)
+
+	const cron = "env -i HOME=/root PATH=/usr/bin:/bin "
+	says(server, cron+"colloid exec -T db sh -c 'echo current >/data/index.html; sync'")
+
+	f.check(server.Reboot(t.Context()))
+	f.awaitOn(server, "cd shop; test $(colloid logs db | grep -c started) = 2")
+
+	public := f.on(server, "ssh-keygen -qt ed25519 -N '' -f .ssh/id_ed25519; echo StrictHostKeyChecking no >.ssh/config; cat .ssh/id_ed25519.pub")
+	f.on(second, "echo '"+public+"' >>.ssh/authorized_keys")
+	says(server, "colloid cells add --packages v1 root@"+second.Address.String(), "your keys are on this host")
+
+	// The second host was set up from elsewhere, so its cron job needs a key.
+	const dump, advice = cron + "colloid -p shop exec -T db cat /data/index.html", "'operator NAME KEY shop-*'"
+	says(second, "! "+dump, "keygen", advice)
+	line := strings.TrimSpace(f.on(second, "colloid trust operator keygen 2>/dev/null"))
+	says(second, "! "+dump, advice)
+	says(server, "colloid cluster policy add runnerd '"+line+" shop-*'; sed s/shop.test/blog.test/ compose.yaml | colloid -f - -p blog up -d")
+	says(second, dump, "current")
+	says(second, "! colloid -p blog exec db true", "confines")
+	says(second, "! colloid -p shop stop", "roster")
+
+	says(server, "colloid delete -p shop; "+documentedBlock(t, "../../docs/guides/from-docker.md", "   colloid volumes export shop-data-0")+
+		"cat data/index.html", "current")
+	says(server, `dpkg --purge colloid >said; grep -m1 'export.*shop-data-0' said | sh; debugfs -R 'cat shop-data/index.html' shop-data-0.img`, "current")
+}
