@@ -13,7 +13,7 @@ import (
 )
 
 // flagsFor returns those flags of the running command that an advised one needs, in order to act on the same things.
-func flagsFor(running *cobra.Command, advice []string) []string {
+func flagsFor(a *client.App, running *cobra.Command, advice []string) []string {
 	advised, rest := running.Root(), advice
 	for len(rest) > 0 {
 		at := slices.IndexFunc(advised.Commands(), func(c *cobra.Command) bool { return c.Name() == rest[0] })
@@ -45,6 +45,11 @@ func flagsFor(running *cobra.Command, advice []string) []string {
 	lacksProject := isOnProject && !namesProject
 	if lacksProject && takesFiles && running.Flags().Lookup("project-name") != nil {
 		flags = append(flags, setFlags(running, "-f", "-p", "--project-directory", "--profile", "--env-file")...)
+
+		// The variable may have been set only for the running command.
+		if name := a.Variable("COMPOSE_PROJECT_NAME"); name != "" && isCompose && !running.Flags().Changed("project-name") {
+			flags = append(flags, "-p", name)
+		}
 	}
 	return flags
 }

@@ -232,7 +232,8 @@ func (s *Session) Keys(name string) ([]string, error) {
 		return nil, err
 	}
 
-	if full := s.Qualify(name); full != name {
+	isSelected := s.App.Project.NamesProject() && project.File != nil && project.File.Defines(name)
+	if full := s.Qualify(name); full != name || isSelected {
 		return s.keys(full, &project)
 	}
 	return s.keys(name, nil)

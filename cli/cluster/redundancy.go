@@ -27,6 +27,14 @@ func PrintRedundancy(w io.Writer, list ...projects.Redundancy) {
 	}
 }
 
+// printAdvisedRedundancy is like PrintRedundancy, but its commands select the same cluster as the running one.
+func printAdvisedRedundancy(w io.Writer, a *client.App, list []projects.Redundancy) {
+	for _, r := range list {
+		r.Cost, r.Next = a.Advise(r.Cost), a.Advise(r.Next)
+		PrintRedundancy(w, r)
+	}
+}
+
 func hasUnprotectedData(status *api.Status) bool {
 	return slices.ContainsFunc(projects.RedundancyOf(status), func(r projects.Redundancy) bool { return r.IsUnprotected })
 }

@@ -176,7 +176,7 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 	switch {
 	case len(v.names) == 0:
 		if redundancy := projects.RedundancyOf(status); len(redundancy) > 0 {
-			PrintRedundancy(w, redundancy...)
+			printAdvisedRedundancy(w, s.App, redundancy)
 			fmt.Fprintln(w)
 		}
 		printSelf(w, status.Cell, v.verbose)

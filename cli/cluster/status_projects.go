@@ -85,7 +85,7 @@ func printProject(w io.Writer, s *client.Session, status *api.Status, p projects
 	if err := printWorkloads(w, status); err != nil {
 		return err
 	}
-	if err := printProjectVolumes(w, status, p.Volumes); err != nil {
+	if err := printProjectVolumes(w, s.App, status, p.Volumes); err != nil {
 		return err
 	}
 
@@ -97,7 +97,7 @@ func printProject(w io.Writer, s *client.Session, status *api.Status, p projects
 	return printOutages(w, status, p.Name, events)
 }
 
-func printProjectVolumes(w io.Writer, status *api.Status, list []api.VolumeStatus) error {
+func printProjectVolumes(w io.Writer, a *client.App, status *api.Status, list []api.VolumeStatus) error {
 	if len(list) == 0 {
 		return nil
 	}
@@ -124,7 +124,7 @@ func printProjectVolumes(w io.Writer, status *api.Status, list []api.VolumeStatu
 	own.Volumes = list
 	if redundancy := projects.RedundancyOf(&own); len(redundancy) > 0 {
 		fmt.Fprintln(w)
-		PrintRedundancy(w, redundancy...)
+		printAdvisedRedundancy(w, a, redundancy)
 	}
 	return nil
 }

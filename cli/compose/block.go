@@ -157,7 +157,8 @@ func (s *service) validate() []workload.Block {
 	for i := range blocks {
 		blocks[i].Line = 0 // the generated text is not in any file
 		s.checkRouters(blocks[i].Spec.Ingress)
-		s.checkCaddyLogin(blocks[i].Spec.Ingress)
+		s.checkCaddyGuards(blocks[i].Spec.Ingress)
+		s.checkNginxProxyGuard(blocks[i].Spec.Ingress)
 		if unsupported, ok := errors.AsType[*workload.UnsupportedError](blocks[i].Spec.CheckSupported()); ok {
 			s.fail(unsupported.Key, "%v", unsupported)
 		}

@@ -95,14 +95,34 @@ var (
 	caddySite     = regexp.MustCompile(`^caddy(_\d+)?$`)
 	caddyUpstream = regexp.MustCompile(`upstreams\D*(\d+)`)
 	caddyLogin    = regexp.MustCompile(`^caddy(_\d+)?\..*(basic_?auth|forward_auth)`)
+	caddySetting  = regexp.MustCompile(`^caddy(_\d+)?\.`)
+	caddyHarmless = regexp.MustCompile(`^caddy(_\d+)?\.(\d+_)?(tls(\.dns)?|(reverse_proxy|encode|header|log)([._].*)?)$`)
 )
 
-// checkCaddyLogin refuses routes without any login in place of labels for caddy-docker-proxy that have one.
-func (s *service) checkCaddyLogin(routes []workload.Ingress) {
-	labels := sorted(labelsOf(s.ServiceConfig))
-	at := slices.IndexFunc(labels, caddyLogin.MatchString)
-	if at >= 0 && len(routes) > 0 && !slices.ContainsFunc(routes, workload.Ingress.HasLogin) {
-		s.fail("labels", "%s asks for a login, but no ingress line does; add auth= or forward_auth=\n  %s", labels[at], removalWarning)
+// checkCaddyGuards refuses routes without any guard in place of labels for caddy-docker-proxy that may have one.
+func (s *service) checkCaddyGuards(routes []workload.Ingress) {
+	labels := slices.DeleteFunc(sorted(labelsOf(s.ServiceConfig)), func(name string) bool {
+		return !caddySetting.MatchString(name) || caddyHarmless.MatchString(name)
+	})
+
+	switch login := slices.IndexFunc(labels, caddyLogin.MatchString); {
+	case len(routes) == 0 || len(labels) == 0:
+	case login >= 0 && !slices.ContainsFunc(routes, workload.Ingress.HasLogin):
+		s.fail("labels", "%s asks for a login, but no ingress line does; add auth= or forward_auth=\n  %s", labels[login], removalWarning)
+	case !slices.ContainsFunc(routes, workload.Ingress.IsGuarded):
+		s.fail("labels", "%s may guard the site, but no ingress line does; add allow=, auth= or forward_auth=, or remove the labels "+
+			"that keep nobody out\n  %s", strings.Join(labels, ", "), removalWarning)
+	}
+}
+
+// checkNginxProxyGuard refuses a public route to a service that nginx-proxy keeps to private networks.
+func (s *service) checkNginxProxyGuard(routes []workload.Ingress) {
+	isInternal := len(s.nginxProxyRoutes()) > 0 && orZero(s.Environment["NETWORK_ACCESS"]) == "internal"
+	isPublic := func(route workload.Ingress) bool {
+		return route.Rule(workload.RuleAllow) == "" || !allowsFewer(route, "")
+	}
+	if isInternal && slices.ContainsFunc(routes, isPublic) {
+		s.fail("environment.NETWORK_ACCESS", "nginx-proxy admits only private networks, but an ingress line is public; add allow= with your networks")
 	}
 }
 

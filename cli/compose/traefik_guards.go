@@ -22,9 +22,11 @@ type router struct {
 	entryPoints []string
 	priority    int
 
-	guard         string // the part that may keep visitors out, or ""
-	login         string // the middleware that asks for a login, or ""
-	onlyRedirects bool   // it seems to send all requests to HTTPS
+	guard         string   // the part that may keep visitors out, or ""
+	login         string   // the middleware that asks for a login, or ""
+	opaque        string   // like guard, but only a part whose effect the labels do not show
+	allowLists    []string // the addresses that each of its middlewares admits
+	onlyRedirects bool     // it seems to send all requests to HTTPS
 }
 
 // routersOf returns the routers of the service's labels, and refuses those whose sites are unknown.
@@ -44,6 +46,7 @@ func (s *service) routersOf(labels traefikLabels) (all []router) {
 			setting, isOwn := strings.CutPrefix(key, "http.routers."+name+".")
 			if isOwn && !harmlessSetting.MatchString(setting) {
 				r.guard = "setting " + setting // such as tls.options, which can demand a client's certificate
+				r.opaque = r.guard
 			}
 		}
 
@@ -81,8 +84,16 @@ func (p *Project) readMiddlewares(r *router, names []string) {
 				r.login = name
 			}
 		}
-		if !isRedirect {
-			r.guard = "middleware " + name
+		if isRedirect {
+			continue
+		}
+
+		r.guard = "middleware " + name
+		addresses := cmp.Or(settings["ipallowlist.sourcerange"], settings["ipwhitelist.sourcerange"])
+		if addresses != "" {
+			r.allowLists = append(r.allowLists, strings.Join(splitList(addresses), ","))
+		} else if settings["chain.middlewares"] == "" {
+			r.opaque = r.guard
 		}
 	}
 }
@@ -105,7 +116,15 @@ func (p *Project) middleware(name string) map[string]string {
 // whether they were converted or written by hand.
 func (s *service) checkRouters(routes []workload.Ingress) {
 	labels := s.activeLabels()
-	if len(routes) == 0 || len(labels.names("routers")) == 0 {
+	if len(routes) == 0 {
+		return
+	}
+	if unknown := labels.unknown(); len(unknown) > 0 && s.native()["ingress"] != nil {
+		s.fail("labels", "these labels may keep visitors out, and Colloid cannot compare them with the ingress lines: %s\n"+
+			"  Give the lines the same guards, and then remove the labels. %s", strings.Join(unknown, ", "), removalWarning)
+	}
+
+	if len(labels.names("routers")) == 0 {
 		return
 	}
 	if s.project.entryPoints == nil {
@@ -126,6 +145,28 @@ func (s *service) checkRouters(routes []workload.Ingress) {
 			}
 		}
 	}
+}
+
+// knownLabel matches the labels that routersOf reads, or that cannot keep a visitor out of a site.
+var knownLabel = regexp.MustCompile(`^(enable|tags|constraint[\w-]*|(docker|swarm|udp|http\.(routers|middlewares|services\.[\w-]+\.loadbalancer))\.\S+)$`)
+
+// unknown returns the full names of the other labels, such as those for Traefik 1.
+func (l traefikLabels) unknown() (names []string) {
+	// Beside a router for HTTP, one for TCP that names no host carries another protocol, such as SSH.
+	mayServeSite := len(l.names("routers")) == 0
+	for key, value := range l {
+		if strings.HasPrefix(key, "tcp.") && strings.HasSuffix(key, ".rule") && value != "HostSNI(`*`)" {
+			mayServeSite = true
+		}
+	}
+
+	for _, key := range sorted(l) {
+		isOtherProtocol := strings.HasPrefix(key, "tcp.") && !mayServeSite
+		if !isOtherProtocol && !knownLabel.MatchString(key) {
+			names = append(names, "traefik."+key)
+		}
+	}
+	return names
 }
 
 // checkSites requires a route for each site of a router. Another route, with other guards, would otherwise serve that site.
@@ -185,14 +226,32 @@ func (s *service) checkProtection(route workload.Ingress, r router) error {
 	case r.guard != "" && (!route.IsGuarded() || s.native()["ingress"] == nil):
 		return fmt.Errorf("that router's %s may guard the site; write an ingress line with allow=, auth= or forward_auth= under %s, "+
 			"or remove the label if it keeps nobody out", r.guard, extension)
+	case r.opaque != "" && !route.HasLogin() && !allowsFewer(route, allowed):
+		return fmt.Errorf("that router's %s may guard the site, and allow= admits all who reach its entry point; add auth= or forward_auth=, "+
+			"narrow allow=, or remove the label if it keeps nobody else out", r.opaque)
+	}
+
+	for _, list := range r.allowLists {
+		if !allowsOnly(route, list) {
+			return fmt.Errorf("a middleware of that router admits fewer clients; give the ingress line allow=%s", list)
+		}
 	}
 	return nil
 }
 
+// allowsFewer reports whether a route's allow list keeps out a client that another list admits. "" admits all.
+func allowsFewer(route workload.Ingress, list string) bool {
+	return !isSublist(cmp.Or(list, "0.0.0.0/0"), route.Rule(workload.RuleAllow))
+}
+
 // allowsOnly reports whether a route has an allow list that admits no client outside another list.
 func allowsOnly(route workload.Ingress, list string) bool {
-	outer, _ := workload.ParseAllowList(list) // an invalid list admits nobody
-	inner, err := workload.ParseAllowList(route.Rule(workload.RuleAllow))
+	return isSublist(route.Rule(workload.RuleAllow), list)
+}
+
+func isSublist(innerList, outerList string) bool {
+	outer, _ := workload.ParseAllowList(outerList) // an invalid list admits nobody
+	inner, err := workload.ParseAllowList(innerList)
 
 	isOtherPrefix := func(p netip.Prefix) bool {
 		return !slices.ContainsFunc(outer.Prefixes, func(o netip.Prefix) bool { return o.Contains(p.Addr()) && o.Bits() <= p.Bits() })

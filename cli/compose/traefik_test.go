@@ -126,6 +126,16 @@ func TestIngressLinesKeepTheProtectionOfTraefiksRouters(t *testing.T) {
 		{optIn, public + "routers.b.tls.options=mtls@file", "", "may guard"},
 		{optIn, public + "routers.b.middlewares=other@file", "allow=10.1.0.0/16", ""},
 		{optIn, redirect + "routers.b.rule=Host('a.example')", "", ""},
+
+		{optIn, internal + "routers.b.middlewares=sso@docker", "allow=10.1.0.0/16", "all who reach its entry point"},
+		{optIn, public + "routers.b.middlewares=sso@docker", "allow=0.0.0.0/0", "all who reach its entry point"},
+		{optIn, internal + "routers.b.middlewares=sso@docker", "allow=10.1.0.0/16 " + login, ""},
+		{optIn, internal + "routers.b.middlewares=m middlewares.m.ipallowlist.sourcerange=10.1.1.5", "allow=10.1.1.0/24", "allow=10.1.1.5"},
+		{optIn, internal + "routers.b.middlewares=m middlewares.m.ipallowlist.sourcerange=10.0.0.0/8", "allow=10.1.0.0/16", ""},
+
+		{optIn, public + "services.a.middlewares=m", "", "cannot compare"},
+		{optIn, public + "traefik.tcp.routers.c.rule=HostSNI('a.example')", "", "cannot compare"},
+		{optIn, public + "traefik.tcp.routers.c.rule=HostSNI('*')", "", ""},
 	} {
 		lines := "x-colloid: {ingress: [a.example port=80, a.example/admin port=80 " + c.options + "]},"
 		_, _, problems := convert(t, behindTraefik(c.optIn, lines, strings.Fields(c.labels)...), nil)
@@ -135,11 +145,27 @@ func TestIngressLinesKeepTheProtectionOfTraefiksRouters(t *testing.T) {
 	}
 }
 
-func TestIngressLinesKeepTheLoginOfCaddysLabels(t *testing.T) {
-	const file = "services: {web: {image: a, labels: {caddy: a.example, caddy.basic_auth.bob: x}, x-colloid: {ingress: a.example port=80 %s}}}"
-	for options, isRefused := range map[string]bool{"": true, "forward_auth=sso:80/": false} {
-		if _, _, problems := convert(t, fmt.Sprintf(file, options), nil); (problems != "") != isRefused {
-			t.Errorf("with %q: got %q", options, problems)
+func TestIngressLinesKeepTheGuardsOfOtherProxies(t *testing.T) {
+	const (
+		file     = "services: {web: {image: a, %s, x-colloid: {ingress: a.example port=80 %s}}}"
+		password = "labels: {caddy: a.example, caddy.basic_auth.bob: x}"
+		snippet  = "labels: {caddy: a.example, caddy.import: private}"
+		internal = "environment: {VIRTUAL_HOST: a.example, NETWORK_ACCESS: internal}"
+	)
+
+	for _, c := range []struct{ keys, options, want string }{
+		{password, "allow=10.0.0.0/8", "asks for a login"},
+		{password, "forward_auth=sso:80/", ""},
+		{snippet, "", "may guard"},
+		{snippet, "allow=10.0.0.0/8", ""},
+		{"labels: {caddy: a.example, caddy.reverse_proxy: a, caddy.encode: gzip}", "", ""},
+		{internal, "", "only private networks"},
+		{internal, "allow=10.0.0.0/8", ""},
+		{"labels: {traefik.frontend.auth.basic.users: a}", "", "cannot compare"},
+	} {
+		_, _, problems := convert(t, fmt.Sprintf(file, c.keys, c.options), nil)
+		if !strings.Contains(problems, c.want) || (c.want == "") != (problems == "") {
+			t.Errorf("%s with %q: got %q, want %q", c.keys, c.options, problems, c.want)
 		}
 	}
 }

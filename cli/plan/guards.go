@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -30,6 +31,7 @@ type guard struct {
 var guards = []guard{
 	{code: CodeUnsigned, level: LevelRefuse, concerns: isWritten, check: checkSigned},
 	{code: CodeOtherProject, level: LevelRefuse, concerns: isRedefined, check: checkProject},
+	{code: CodeResourceTaken, level: LevelRefuse, concerns: isRedefined, check: checkReturningNames},
 	{code: CodeWouldWait, level: LevelRefuse, concerns: isOnlyScaled, check: checkCanStart, yieldsToForce: true, sparesRestores: true},
 
 	// These changes are valid but probably typos, and no health check would notice their damage.
@@ -157,6 +159,43 @@ func checkProject(_ *judge, st *Step) []string {
 		return nil
 	}
 	return []string{OutsideProject(st.Name())}
+}
+
+// resource is a network or a group of volumes.
+type resource struct{ kind, name string }
+
+// derivedResources returns those that a workload uses, and whose names begin with that of its project.
+func derivedResources(key string, spec *workload.Spec) (all []resource) {
+	for _, network := range spec.Networks {
+		all = append(all, resource{"network", network})
+	}
+	if len(spec.Volumes) > 0 {
+		all = append(all, resource{"volume", spec.GroupName(key)})
+	}
+	return slices.DeleteFunc(all, func(r resource) bool { return !strings.HasPrefix(r.name, spec.Project+"-") })
+}
+
+// checkReturningNames keeps an earlier release out of a resource whose name another project has derived since then. A Compose
+// file is checked before its conversion, because only the file shows which names the operator has chosen.
+func checkReturningNames(j *judge, st *Step) (messages []string) {
+	if st.Origin != FromCluster {
+		return nil
+	}
+
+	users := map[resource][]string{}
+	for key, spec := range j.before {
+		for _, r := range derivedResources(key, spec) {
+			users[r] = append(users[r], spec.Project)
+		}
+	}
+
+	for _, r := range derivedResources(st.Key, st.Spec) {
+		if len(users[r]) > 0 && !slices.Contains(users[r], st.Spec.Project) {
+			messages = append(messages, fmt.Sprintf("%s: the %s %s now belongs to project %s\n"+
+				"  Deploy that version's file instead, and choose a %[2]s there with `name:`.", st.Name(), r.kind, r.name, slices.Min(users[r])))
+		}
+	}
+	return messages
 }
 
 // OutsideProject returns the message for a service whose name a workload of another project has.

@@ -13,7 +13,11 @@ import (
 )
 
 // checkMounts requires each writable volume of a service to stay mounted at its path, unless it is removed on purpose.
-func checkMounts(_ *judge, st *Step) (messages []string) {
+func checkMounts(j *judge, st *Step) (messages []string) {
+	if len(checkProject(j, st)) > 0 {
+		return nil // the mounts are another project's
+	}
+
 	for _, old := range st.previous {
 		// Even with --force, a host refuses to move a workload from its data to another group.
 		remedy := "use --force"

@@ -249,16 +249,24 @@ func notePublicPorts(_ *judge, st *Step) (messages []string) {
 
 // noteOpenedRoutes names the routes that stay reachable and lose a guard. An operator who returns to an earlier release has
 // not written its guards, and so hears of every other change too.
-func noteOpenedRoutes(_ *judge, st *Step) (messages []string) {
+func noteOpenedRoutes(j *judge, st *Step) (messages []string) {
 	var before []workload.Ingress
 	for _, old := range st.previous {
 		before = append(before, old.Ingress...)
 	}
 
+	// A route may return from another service of the project.
+	served := slices.Clone(before)
+	for _, key := range slices.Sorted(maps.Keys(j.before)) {
+		if other := j.before[key]; key != st.Key && other.ProjectName(key) == st.Spec.ProjectName(st.Key) {
+			served = append(served, other.Ingress...)
+		}
+	}
+
 	for _, route := range slices.Concat(before, st.Spec.Ingress) {
 		var old workload.Ingress
-		if at := routing.Match(before, route); at >= 0 {
-			old = before[at]
+		if at := routing.Match(served, route); at >= 0 {
+			old = served[at]
 		}
 		at := routing.Match(st.Spec.Ingress, route)
 		if at < 0 {

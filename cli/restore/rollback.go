@@ -395,7 +395,11 @@ func (r *rollback) keepPasswords(d plan.Desired, present *workload.Spec) *worklo
 	// A route may have passed to another service since then.
 	for _, key := range slices.Sorted(maps.Keys(r.history.Stored)) {
 		for _, route := range r.history.Stored[key].Ingress {
-			if slices.ContainsFunc(d.Spec.Ingress, func(old workload.Ingress) bool { return old.Name() == route.Name() }) {
+			replaces := func(old workload.Ingress) bool {
+				coversPassword := old.Rule(workload.RuleAuth) != "" && routing.Match([]workload.Ingress{route}, old) >= 0
+				return old.Name() == route.Name() || coversPassword
+			}
+			if slices.ContainsFunc(d.Spec.Ingress, replaces) {
 				current = append(current, route)
 			}
 		}

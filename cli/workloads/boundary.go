@@ -77,7 +77,7 @@ func (b boundary) checkNetworks(networks []compose.Resource) (problems []string)
 }
 
 func nameTaken(kind string, r compose.Resource, project string) string {
-	problem := fmt.Sprintf("the %s %s is in use by project %s", kind, r.Name, project)
+	problem := fmt.Sprintf("the %s %s belongs to project %s", kind, r.Name, project)
 	if r.Key == "" {
 		return problem + "\n  Rename the directory or the service that the name comes from, or mount a named volume there."
 	}

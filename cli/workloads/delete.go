@@ -130,7 +130,7 @@ func findDoomedVolumes(a *client.App, project client.LocalProject) (doomed doome
 
 func (d doomedVolumes) warning(project string) string {
 	if len(d.names) == 0 {
-		return "This deletes " + project + ", which has no volumes."
+		return "This deletes " + project + ", which has no volumes that only it uses."
 	}
 	return fmt.Sprintf("This deletes %s, and all data and snapshots of %s. It cannot be undone.", project, strings.Join(d.names, ", "))
 }

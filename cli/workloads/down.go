@@ -107,6 +107,11 @@ func (f *downFlags) stop(ctx context.Context, s *client.Session, project client.
 	if !f.removeOrphans || len(orphans) == 0 {
 		return nil
 	}
+	if s.App.Project.HasOnlyName() && len(orphans) == len(members) {
+		s.App.Talk("warning: no service was deleted, because this directory's Compose file has none of %s\n  To delete all, run `%s`.",
+			project.Name, cmdline.Format("colloid delete -p %s", project.Spelling))
+		return nil
+	}
 	return commitDeletion(ctx, s, plan.Goal{Delete: orphans})
 }
 

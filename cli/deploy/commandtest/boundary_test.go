@@ -70,6 +70,33 @@ func TestProjectsShareOnlyWhatTheyName(t *testing.T) {
 	}
 }
 
+func (l *laptop) keepVolume(name string) {
+	l.Adjust = func(s *api.Status) { s.Volumes = []api.VolumeStatus{{Name: name}} }
+}
+
+func TestUnusedVolumeStaysWithItsProject(t *testing.T) {
+	owner, rival := project("cloud", "app", "db_data", ""), project("cloud-db", "main", "data", "")
+	l := newLaptop(t)
+	l.must(apply, owner)
+	l.must("delete -p cloud", "")
+	l.keepVolume("cloud-db-data-0")
+
+	l.mustRefuse(apply, rival, "belongs to project cloud")
+	l.must(apply, owner)
+
+	// No release has this volume.
+	l.keepVolume("cloud-db-job-0")
+	l.run(dryRun, project("cloud-db", "main", "job", "")).ExpectError(t, exit.OK, "may have the data of project cloud")
+	l.run(dryRun, project("other", "main", "data", "name: cloud_db-data")).ExpectError(t, exit.OK, "is shared with project cloud")
+}
+
+func TestUnrelatedFileMakesNoOrphans(t *testing.T) {
+	l := newLaptop(t)
+	l.must(apply, project("shop", "db", "data", ""))
+	l.write("compose.yaml", project("unrelated", "web", "data", ""))
+	l.run("-p shop down --remove-orphans", "").ExpectError(t, exit.OK, "no service was deleted")
+}
+
 func TestSharedVolumeGetsNoEmptyTwin(t *testing.T) {
 	file := project("shop", "db", "data", "name: media")
 
@@ -101,13 +128,16 @@ func TestAnotherSpellingChangesNothing(t *testing.T) {
 			l.mustRefuse("-f FILE "+command, project(other, "db", "data", ""), "-p "+deployed)
 			l.mustRefuse("-p "+other+" "+command, "", "-p "+deployed)
 		}
-		for _, command := range []string{"up -d --force", "apply", "run db true", "pull"} {
+		for _, command := range []string{"up -d --force", "apply", "run db true", "pull", "stop my-app-db"} {
 			l.mustRefuse("-f FILE "+command, project(other, "db", "data", ""), "-p "+deployed)
 		}
 
 		l.must("stop my-app --wait=false", "")
 		l.must("delete -p "+deployed, "")
 		l.mustRefuse("-f FILE down -v --yes", project(other, "db", "data", ""), "-p "+deployed)
+
+		l.keepVolume("my-app-data-0")
+		l.mustRefuse(apply, project(other, "db", "data", ""), "-p "+deployed)
 	}
 }
 
@@ -129,6 +159,21 @@ func TestRollbackKeepsThePassword(t *testing.T) {
 		}
 		if !strings.Contains(r.Errors, "allow=") || strings.Contains(r.Errors, "auth=") != (flags != "") {
 			t.Errorf("rollback%s warns: %s", flags, r.Errors)
+		}
+	}
+}
+
+func TestRollbackKeepsThePasswordOfAWholeSite(t *testing.T) {
+	hash := ":$2y$05$" + strings.Repeat("a", 53)
+	for _, successor := range []string{"spread shop-web", "spread shop-app"} {
+		l := newLaptop(t)
+		l.must(apply, block("spread shop-web", "ingress a.example/admin port=80 auth=leaked"+hash))
+		l.must("delete shop-web", "")
+		l.must(apply, block(successor, "ingress a.example port=80 auth=new"+hash))
+		r := l.must(rollback+" --yes --remove-orphans", "")
+
+		if got := l.Held("spread.shop-web").Ingress[0].Rule("auth"); got != "new"+hash || strings.Contains(r.Errors, "earlier value") {
+			t.Errorf("after %s, the route has auth=%s: %s", successor, got, r.Errors)
 		}
 	}
 }

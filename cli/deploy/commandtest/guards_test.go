@@ -72,6 +72,11 @@ func scenarios() []scenario {
 			before: db(""), after: block("stateful shop-db", "volume data /dat"), through: updates, spares: forced,
 		},
 		{
+			code: plan.CodeResourceTaken, level: refuse, says: "network shop-x-net now belongs to project shop-x",
+			neighbours: "spread shop-x-web { project shop-x; image " + registry + "/a:1; network shop-x-net }\n",
+			before:     db(""), after: db("network shop-x-net"), through: []string{rollback, withData},
+		},
+		{
 			code: plan.CodeDataHidden, level: refuse, says: "would not have the data", prepare: hasCache,
 			before: service("db", mounted), after: service("db", "volumes: ['data:/data', /cache]"), through: []string{apply, fromFile, take, rollback},
 		},

@@ -59,7 +59,17 @@ func WithPasswordsOf(earlier *workload.Spec, current []workload.Ingress) *worklo
 	for i, line := range lines {
 		lines[i].Rules = slices.DeleteFunc(slices.Clone(line.Rules), isOtherGuard)
 	}
-	return withGuards(earlier, lines)
+
+	// Unlike an allow list, the password of a whole site replaces that of its /admin, which may have leaked.
+	spec := withGuards(earlier, lines)
+	for i, line := range spec.Ingress {
+		if at := Match(lines, line); at >= 0 && lines[at].IsGuarded() {
+			source := lines[at]
+			source.Host, source.Path = line.Host, line.Path
+			spec.Ingress[i] = guardLike(line, source)
+		}
+	}
+	return spec
 }
 
 func withGuards(earlier *workload.Spec, applied []workload.Ingress) *workload.Spec {
