@@ -55,7 +55,9 @@ func TestGaps_AnApplicationReturnsWithItsDatabase(t *testing.T) {
 	}
 
 	s.pass(2 * time.Second)
-	s.expectState("spread.app", api.WorkloadOK)
+	if !s.isServing("spread.app") {
+		t.Error("the application has not returned")
+	}
 	if instances := s.started["spread.app"]; len(instances) != 1 || instances[0].restarts == 0 {
 		t.Errorf("the application had %d instances, want one that has restarted", len(instances))
 	}
