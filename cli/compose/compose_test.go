@@ -273,3 +273,13 @@ func TestTypingMistakesAreExplained(t *testing.T) {
 		}
 	}
 }
+
+func FuzzSplitCommand(f *testing.F) {
+	f.Add(`sh -c "echo 'a b'"`)
+	f.Add("")
+	f.Fuzz(func(t *testing.T, line string) {
+		if words, _ := SplitCommand(line); words == nil {
+			t.Errorf("%q would keep the image's entrypoint", line)
+		}
+	})
+}

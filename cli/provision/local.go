@@ -3,8 +3,9 @@ package provision
 import (
 	"cmp"
 	"errors"
-	"net"
+	"os/exec"
 	"slices"
+	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
@@ -44,18 +45,12 @@ func resolveLocalhost(a *client.App, target *client.Context, destinations []ssh.
 
 // ownAddress returns the source address of this machine's default route, or else any address at which a neighbour may reach it.
 func ownAddress() (string, error) {
-	for _, elsewhere := range []string{"192.0.2.1:9", "[2001:db8::1]:9"} {
-		if socket, err := net.Dial("udp", elsewhere); err == nil { // this sends nothing
-			socket.Close()
-			return socket.LocalAddr().(*net.UDPAddr).IP.String(), nil
-		}
-	}
+	const script = `PATH=$PATH:/usr/sbin:/sbin
+{ ip route get 192.0.2.1 || ip route get 2001:db8::1; } | sed -n 's/.* src //p' | grep . || hostname -I`
 
-	all, err := net.InterfaceAddrs()
-	for _, address := range all {
-		if network, ok := address.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
-			return network.IP.String(), nil
-		}
+	text, err := exec.Command("sh", "-c", script).Output()
+	if words := strings.Fields(string(text)); len(words) > 0 {
+		return words[0], nil
 	}
 	return "", cmp.Or(err, errors.New("no interface has one"))
 }
