@@ -326,7 +326,7 @@ func TestASignedReadPermitsNoOverwrite(t *testing.T) {
 	if a.SignedTransfer("shop-0", 3) != read || !a.MayReadBackups(3) {
 		t.Error("the signed reads are refused")
 	}
-	if a.MayRestore(3) || a.MayReadBackups(2) || a.SignedTransfer("shop-0", 2)+a.ReadableTransfer("bank-0", 3) != "" {
+	if a.MayRestore(3) || a.MayReadBackups(2) || a.SignedTransfer("shop-0", 2)+a.SignedTransfer("bank-0", 3) != "" {
 		t.Error("the signatures cover an overwrite, another reader or another volume")
 	}
 }
