@@ -26,12 +26,36 @@ func (p *page) merge(other *page) {
 }
 
 // rank returns how many of the page's members are below n.
-func (p *page) rank(n int64) (count int) {
+func (p *page) rank(n int64) int { return p.rankFrom(0, n) }
+
+// rankFrom is like rank, but skips some words of 64 bits.
+func (p *page) rankFrom(skipped, n int64) (count int) {
 	words := n % bitsPerPage / 64
-	for i := range words {
+	for i := skipped; i < words; i++ {
 		count += bits.OnesCount64(binary.LittleEndian.Uint64(p[8*i:]))
 	}
 	return count + bits.OnesCount64(binary.LittleEndian.Uint64(p[8*words:])&(1<<(n%64)-1))
+}
+
+const wordsPerLine = 8
+
+// rankedPage speeds up rank for a page that no longer changes, so that it reads only one cache line of the page.
+type rankedPage struct {
+	*page
+	before [bitsPerPage / 64 / wordsPerLine]uint16 // the rank of each line's first bit
+}
+
+func newRankedPage(p *page) *rankedPage {
+	r := &rankedPage{page: p}
+	for line := range r.before {
+		r.before[line] = uint16(p.rank(int64(line) * wordsPerLine * 64))
+	}
+	return r
+}
+
+func (r *rankedPage) rank(n int64) int {
+	line := n % bitsPerPage / 64 / wordsPerLine
+	return int(r.before[line]) + r.rankFrom(line*wordsPerLine, n)
 }
 
 // bitmap is a sparse set of numbers that are not negative. It maps the number of a page to its content.

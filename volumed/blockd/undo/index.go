@@ -102,7 +102,9 @@ func (l *Log) fillIndex(x *index, epochs span) error {
 		return err
 	}
 
+	ranked := map[int64]*rankedPage{}
 	for number, blocks := range x.saved {
+		ranked[number] = newRankedPage(blocks)
 		count := bitmap{number: blocks}.countOutside(nil)
 		x.locations[number] = slices.Repeat([]location{noLocation}, int(count))
 		l.charge(x, sectorSize+count*locationSize)
@@ -110,7 +112,7 @@ func (l *Log) fillIndex(x *index, epochs span) error {
 
 	return l.visitRecords(epochs, func(block int64, at location) {
 		number := block / bitsPerPage
-		blocks := x.saved[number]
+		blocks := ranked[number]
 		if blocks == nil || !blocks.has(block) {
 			return // it was saved after the first pass
 		}
