@@ -200,13 +200,17 @@ func (c *Client) suggestUndo(reply *volumepb.Reply) {
 
 // checkDropped returns an error if a restore or an import has left out attributes of files.
 func (c *Client) checkDropped(reply *volumepb.Reply) error {
+	var texts []string
 	for _, note := range reply.Notes {
 		if note.Incomplete {
-			return droppedError{exit.Errorf(exit.Failed, "volume %s: %s", c.Name, output.Printable(note.Text))}
+			texts = append(texts, output.Printable(note.Text))
 		}
 	}
 
-	return nil
+	if len(texts) == 0 {
+		return nil
+	}
+	return droppedError{exit.Errorf(exit.Failed, "volume %s: %s", c.Name, strings.Join(texts, "; also "))}
 }
 
 // ExportOptions holds the flags of "colloid volumes export".

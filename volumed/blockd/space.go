@@ -151,7 +151,7 @@ func (v *volume) describeSpace(s *replica.Status, status *blockpb.Status) {
 		return
 	}
 	if v.room.Blocked > 0 && v.mount != nil && v.mount.report.Mounted {
-		status.Problem = "writes wait for disk space; after a minute the workloads restart, and only then does deleting files help"
+		status.Problem = "writes wait for disk space; after a minute the workloads restart, and only then does deleting files in the volume help"
 	}
 
 	status.History = v.usage.describe()

@@ -1,6 +1,7 @@
 package filesnapshot
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -8,6 +9,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"unsafe"
 
@@ -24,6 +26,16 @@ type Loss struct {
 	Blocks blocks.Set
 	// IsPartial is set if some files could not be examined.
 	IsPartial bool
+
+	unlisted []string // the directories that use lost blocks, and whatever could not be examined
+}
+
+// WithDirectories also names the directories that have lost entries, and the files that could not be examined.
+func (l Loss) WithDirectories() Loss {
+	for _, path := range slices.Compact(l.unlisted) {
+		l.add(path)
+	}
+	return l
 }
 
 func (l *Loss) add(path string) {
@@ -55,6 +67,10 @@ func FindLoss(ctx context.Context, root string, lost blocks.Set) Loss {
 		var used []blocks.Range
 		if err == nil && entry.Type().IsRegular() {
 			used, err = blocksAt(path, lost)
+		}
+
+		if err != nil || (entry.IsDir() && mayUse(path, lost)) {
+			loss.unlisted = append(loss.unlisted, cmp.Or(strings.TrimPrefix(path, root), "/"))
 		}
 
 		loss.IsPartial = loss.IsPartial || err != nil
@@ -92,6 +108,11 @@ type fiemap struct {
 		logical, physical, length int64
 		_                         [32]byte
 	}
+}
+
+func mayUse(path string, set blocks.Set) bool {
+	used, err := blocksAt(path, set)
+	return err != nil || len(used) > 0
 }
 
 func blocksAt(path string, set blocks.Set) ([]blocks.Range, error) {

@@ -154,7 +154,7 @@ func (s *diskServer) sendFiles(ranges []blocks.Range) error {
 	}
 
 	return s.group.mountWithout(s.session, lost, func(root string) error {
-		loss := filesnapshot.FindLoss(s.group.ctx, root, lost)
+		loss := filesnapshot.FindLoss(s.group.ctx, root, lost).WithDirectories()
 		reply := &volumepb.Reply{Total: uint64(loss.Count)}
 		for _, path := range loss.Paths {
 			reply.Files = append(reply.Files, &volumepb.File{Path: []byte(path)})

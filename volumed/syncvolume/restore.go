@@ -436,7 +436,7 @@ func (g *group) importBlocks(ctx context.Context, q *volumepb.Request, size, nee
 			if !verdict.Clean {
 				return errors.New("the backup's file system is damaged beyond repair\n  Choose an earlier backup.")
 			}
-			g.replica.NoteIncomplete("the damaged parts of the backup's file system; check the data")
+			g.replica.NoteIncomplete("the damaged parts of the backup's file system; check the data, and look for missing files in the volume's lost+found")
 		}
 
 		return d.attach(func(root string) error {

@@ -83,6 +83,7 @@ func volumeAlarms(status *api.Status, v api.VolumeStatus, newest api.BackupProgr
 			fmt.Sprintf("the volume has gone back in time, and backup %s has newer data, from %s",
 				newest.Newer, newest.NewerTime.UTC().Format(time.RFC3339)),
 			fmt.Sprintf("Get that data back with `%s`, which keeps the current data as a snapshot. "+
+				"This alarm then clears with the next backup, which begins by itself. "+
 				"To go on with the older data, run `colloid backups now --accept-older`.", restore))
 		alarms = append(alarms, volumes.Alarm(alarm, v.Name, v.Workloads))
 	}

@@ -102,6 +102,13 @@ func (r reporter) describeMinority() (obstacle, hint string) {
 	}
 
 	if q.size() == 1 {
+		cell := wire.CellID(q.voters[0].Cell)
+		status := r.reports[cell].GetStatus()
+		isOnlyHindered := status.GetProblem() != "" && !status.GetDamaged()
+		if isOnlyHindered && r.alive(cell) {
+			return "its only replica does not work",
+				"Fix the problem that the replica reports, such as a full disk. The volume then resumes by itself. A restore would undo newer writes."
+		}
 		return "its only replica is unreachable or does not work", r.triage.recoveryHint()
 	}
 	if q.size() == 2 && q.count(r.isUp) == 1 {

@@ -96,7 +96,8 @@ func (r reporter) reportSnapshots() {
 
 		r.raise(api.AlarmVolumeSnapshotDamaged.New(severity,
 			fmt.Sprintf("%d of the snapshots may have wrong or missing data, including %s", h.DamagedCount, snapshotName(h.Damaged)),
-			fmt.Sprintf("Use a backup if you need earlier data. `%s` marks the damaged snapshots. To delete this snapshot, run `%s`.",
+			fmt.Sprintf("The damage may affect no file, so try to export a snapshot that you need, or else use a backup. "+
+				"`%s` marks the damaged snapshots. To delete this snapshot, run `%s`.",
 				cmdline.Format("colloid volumes history %s", r.name),
 				cmdline.Format("colloid volumes rm-snapshot %s %s", r.name, snapshotName(h.Damaged)))))
 	}
