@@ -253,7 +253,13 @@ func (j *janitor) yieldToWrites(waited time.Duration) {
 	isUndoable := intent.IsImport && intent.Target != 0
 	isOverdue := waited > protectionTime && time.Since(j.collected) >= creditTime && !isUndoable
 
-	j.evict(j.rank().forWaitingWrites(func(s rankedSnapshot) bool { return isOverdue && j.causesShortage(s.id) }))
+	// Writes still wait for a moment after the operator has freed the disk. The volume then seems to have taken all the space.
+	candidates := j.rank()
+	if c := j.conditions(); c.allocated < c.room.Crowded {
+		candidates = candidates.where(func(s rankedSnapshot) bool { return !s.isProtected && !s.isSuperseded })
+	}
+
+	j.evict(candidates.forWaitingWrites(func(s rankedSnapshot) bool { return isOverdue && j.causesShortage(s.id) }))
 	if len(j.garbage) == 0 {
 		j.refresh(j.conditions()) // the alarm says what the remaining snapshots would free
 	}

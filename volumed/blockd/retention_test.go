@@ -244,16 +244,22 @@ func TestAProtectedSnapshotYieldsOnlyIfItsVolumeHasFilledTheDisk(t *testing.T) {
 		"a short wait":  {"xxxxxxxx", 0, time.Second, false},
 		"a log file":    {"xxxxxxxx", 100 << 20, noSpaceTimeout, false},
 		"deleted files": {"--------", 0, noSpaceTimeout, false},
+		"a freed disk":  {"xxxxxxxx", -500 << 20, noSpaceTimeout, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o := newSoleOwner(t)
+			setRoom := func(room int64) {
+				o.taken.Store(1<<30 - room)
+				o.await("the new room", func() bool { return (o.volume.room.Potential-room)/(50<<20) == 0 })
+			}
+
 			o.fill("abcdefgh")
+			setRoom(0)
 			o.awaitSnapshots(o.takeFor(volumepb.ReasonManual))
 
 			o.fill(test.letters)
-			o.taken.Store(test.others)
-			o.await("the new room", func() bool { return o.volume.room.Potential < 1<<30+50<<20-test.others })
+			setRoom(-test.others)
 
 			(&janitor{history: o.history}).yieldToWrites(test.waited)
 			if left := o.list(); (len(left) == 0) != test.yields {
