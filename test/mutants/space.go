@@ -44,7 +44,7 @@ var spaceMutants = []mutant{
 	{
 		name:  "space-protected-snapshot-gives-way-to-other-files",
 		file:  "volumed/blockd/janitor.go",
-		edits: []edit{{" && j.causesShortage(s.id)", ""}},
+		edits: []edit{{" && j.causesShortage(s.id, c)", ""}},
 		suite: suite{"volumed/blockd", "TestAProtectedSnapshotYieldsOnly"},
 	},
 	{

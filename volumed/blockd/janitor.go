@@ -254,12 +254,14 @@ func (j *janitor) yieldToWrites(waited time.Duration) {
 	isOverdue := waited > protectionTime && time.Since(j.collected) >= creditTime && !isUndoable
 
 	// Writes still wait for a moment after the operator has freed the disk. The volume then seems to have taken all the space.
+	// Both tests use the same measurement, because the space can return between two.
 	candidates := j.rank()
-	if c := j.conditions(); c.allocated < c.room.Crowded {
+	c := j.conditions()
+	if c.allocated < c.room.Crowded {
 		candidates = candidates.where(func(s rankedSnapshot) bool { return !s.isProtected && !s.isSuperseded })
 	}
 
-	j.evict(candidates.forWaitingWrites(func(s rankedSnapshot) bool { return isOverdue && j.causesShortage(s.id) }))
+	j.evict(candidates.forWaitingWrites(func(s rankedSnapshot) bool { return isOverdue && j.causesShortage(s.id, c) }))
 	if len(j.garbage) == 0 {
 		j.refresh(j.conditions()) // the alarm says what the remaining snapshots would free
 	}
@@ -267,7 +269,7 @@ func (j *janitor) yieldToWrites(waited time.Duration) {
 
 // causesShortage reports whether the disks are full because the volume has outgrown a snapshot. If something else has filled them,
 // that would take the snapshot's space too, and the operator would have lost the snapshot for nothing.
-func (j *janitor) causesShortage(id uint64) bool {
+func (j *janitor) causesShortage(id uint64, c *conditions) bool {
 	snapshots := j.log.State().Snapshots
 	i := slices.IndexFunc(snapshots, func(s undo.Snapshot) bool { return s.ID == id })
 	if i < 0 {
@@ -275,7 +277,6 @@ func (j *janitor) causesShortage(id uint64) bool {
 	}
 
 	// An older snapshot that stays may need the same blocks.
-	c := j.conditions()
 	freesSpace := i == 0 || c.frees[id] > c.room.negligible()
 	return freesSpace && c.room.isMostlyOwn(j.log.GrowthSince(id), snapshots[i])
 }
