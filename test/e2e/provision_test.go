@@ -47,7 +47,7 @@ func (p provisioning) refusals() {
 	p.expect(1, "colloid init root@host1", "--packages", "no host was changed")
 	p.expect(1, "colloid init unknown@host1 --packages v1", "Permission denied")
 	p.shell("colloid init root@host1 --packages v1 --dry-run", "+ listen https :443", "+ exec *", "+ sync_volumes true")
-	p.expect(1, "echo n | script -qec 'colloid init root@host1 --packages v1' /dev/null", "[y/N]", "no host was changed")
+	p.expect(1, "echo n | script -qec 'colloid init root@host1 --packages v1' /dev/null", "[y/N]", "nothing was changed")
 
 	p.on(p.host(1), "systemd-run --unit=other --socket-property=ListenStream=80 true")
 	p.on(p.host(1), "mv /dev/fuse /dev/hidden")
