@@ -106,6 +106,23 @@ func TestABadSectorCostsALoneVolumeOnlyItsFile(t *testing.T) {
 	f.in("db", verify)
 }
 
+func TestABackupNamesADirectoryThatHasLostItsEntries(t *testing.T) {
+	t.Parallel()
+	testenv.Full(t)
+	needRestic(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startLoneVolume(t)
+	f.in("db", "mkdir uploads; echo a >uploads/a; echo b >table")
+	f.flipBits("bmap /data/uploads 0", "bmap /data/table 0")
+	f.served(f.Running(), "ok", "degraded", "damaged")
+
+	f.colloid(1, "saved.*data/table.*data/uploads", "backups", "now")
+	f.colloid(1, `lost\+found.*data/table`, "restore", "db", "--accept-damage", "--yes")
+}
+
 func TestARepairRecoversTheLostSectorsOfALoneFileSystem(t *testing.T) {
 	t.Parallel()
 	testenv.Full(t)
