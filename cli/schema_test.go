@@ -255,10 +255,10 @@ const jsonIntroduction = "# JSON output\n\nThis page is generated from the Go ty
 	"The JSON of Wasm, virtual IPs and the control plane [can change before 1.0](compatibility.md#before-10), and is marked below.\n\n" +
 	"```sh\ncolloid apply --wait -o json | jq -r '.routes[]?.url'\n```\n\n" +
 	"* Standard output has one document. Progress, warnings and errors go to standard error.\n" +
-	"* Check the [exit status](cli.md#colloid-help-exit-codes) first. A command that prints a [Result](#result) does so even if it\n" +
+	"* Check the [exit status](cli.md#colloid-help-exit-codes) first. A command that prints a `Result` does so even if it\n" +
 	"  fails, unless its flags are invalid or it is interrupted. Any other may then print nothing.\n" +
-	"* `apply` prints a [Plan](#plan) with `--dry-run`, `status` a list when it is given names, and `cells label` a\n" +
-	"  [Result](#result) when it changes labels.\n" +
+	"* `apply` prints a `Plan` with `--dry-run`, `status` a list when it is given names, and `cells label` a\n" +
+	"  `Result` when it changes labels.\n" +
 	"* `events` and `status --watch` print one document on each line.\n" +
 	"* An optional field is left out when it is empty, zero or false. For a deploy key, the fields that it may not see are empty.\n" +
 	"* Commands that pass data on, such as `logs`, `exec` and `volumes export`, have no JSON.\n"
@@ -266,7 +266,7 @@ const jsonIntroduction = "# JSON output\n\nThis page is generated from the Go ty
 // page returns the reference in Markdown.
 func (d *jsonDescription) page() string {
 	var page strings.Builder
-	page.WriteString(jsonIntroduction + "\n## Commands\n\n| Command | Output |\n|---|---|\n")
+	page.WriteString(jsonIntroduction + "\n## Commands\n\nThe schema describes the fields of each type.\n\n| Command | Output |\n|---|---|\n")
 	for _, command := range d.commands {
 		s := d.definitions[definitionOf(command)]
 		result := d.describeType(s)
@@ -276,27 +276,6 @@ func (d *jsonDescription) page() string {
 		fmt.Fprintf(&page, "| `%s` | %s |\n", command.CommandPath(), result)
 	}
 
-	page.WriteString("\n## Types\n")
-	for _, name := range slices.Sorted(maps.Keys(d.types)) {
-		s := d.definitions[name]
-		if s == nil || s.Properties == nil {
-			continue
-		}
-
-		fmt.Fprintf(&page, "\n### %s\n\n", name)
-		if s.Description != "" {
-			fmt.Fprintf(&page, "%s\n\n", strings.Replace(s.Description, d.types[name].Name(), name, 1))
-		}
-
-		page.WriteString("| Field | Type | Meaning |\n|---|---|---|\n")
-		for field, property := range s.Properties.FromOldest() {
-			kind := d.describeType(property)
-			if !slices.Contains(s.Required, field) {
-				kind += ", optional"
-			}
-			fmt.Fprintf(&page, "| `%s` | %s | %s |\n", field, kind, strings.ReplaceAll(property.Description, "|", `\|`))
-		}
-	}
 	return page.String()
 }
 
@@ -304,7 +283,7 @@ func (d *jsonDescription) describeType(s *jsonschema.Schema) string {
 	name, isReference := strings.CutPrefix(s.Ref, definitionPrefix)
 	switch {
 	case isReference && d.definitions[name].Properties != nil:
-		return fmt.Sprintf("[%s](#%s)", name, strings.ToLower(name))
+		return "`" + name + "`"
 	case isReference:
 		return d.describeType(d.definitions[name])
 	case s.AnyOf != nil:

@@ -137,7 +137,7 @@ func TestInstallRefuses(t *testing.T) {
 	}
 }
 
-// verifyByHand holds the commands of docs/reference/setup.md.
+// verifyByHand holds the commands of docs/guides/manual-setup.md.
 const verifyByHand = `
 echo "colloid $(cat release.pub)" >signers
 cd dist

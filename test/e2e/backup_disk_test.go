@@ -21,9 +21,9 @@ import (
 	"colloid.net/test/e2e/debimage"
 )
 
-// backupGuide returns the blocks of code in a section of backups.md, in the given directory of docs.
-func backupGuide(t *testing.T, directory, heading string) (blocks []string) {
-	guide, err := os.ReadFile("../../docs/" + directory + "/backups.md")
+// sectionBlocks returns the blocks of code under a third-level heading of a guide.
+func sectionBlocks(t *testing.T, page, heading string) (blocks []string) {
+	guide, err := os.ReadFile("../../docs/guides/" + page)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func backupGuide(t *testing.T, directory, heading string) (blocks []string) {
 
 // withResticAlone returns the guide's commands for a volume. They leave the shell in the directory with the volume's files.
 func withResticAlone(t *testing.T, id, volume string, isSynchronous bool) string {
-	blocks := backupGuide(t, "reference", "With restic alone")
+	blocks := sectionBlocks(t, "runbooks.md", "Read a backup without Colloid")
 	script := fmt.Sprintf("PATH=$PATH:/usr/sbin BACKUP=%s VOLUME=%s\n%s", id, volume, blocks[0])
 	if isSynchronous {
 		return script + blocks[1] + "e2fsck -fn disk.img; cd files\n"
@@ -281,7 +281,8 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	f := startBackups(t, 1)
-	guide := backupGuide(t, "guides", "A destination that a stolen host cannot erase")
+	guide := sectionBlocks(t, "backups.md", "A destination that a stolen host cannot erase")
+	guide = append(guide, sectionBlocks(t, "runbooks.md", "An attacker has erased the backups")...)
 	endpoint, mc := f.startMinIO("operator", "private-key")
 
 	asHost := func(script string) error {

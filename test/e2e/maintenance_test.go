@@ -203,7 +203,7 @@ func TestACloneOfAHostChangesNothing(t *testing.T) {
 	})
 }
 
-// The steps are those of docs/reference/volumes.md.
+// The steps are those of docs/guides/runbooks.md.
 func TestAllHostsAreRestoredFromImages(t *testing.T) {
 	t.Parallel()
 	m := startMaintained(t, 3)

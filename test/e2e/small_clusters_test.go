@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -323,16 +322,14 @@ func TestOneHostRecoversByItsOwnAdvice(t *testing.T) {
 	})
 
 	s.step("the host dies", func() {
-		guide, err := os.ReadFile("../../docs/guides/dead-disk.md")
-		s.check(err)
 		s.shell(`colloid exec shop-db -- sh -c 'echo last words | dd of=/var/lib/postgresql/last conv=fsync'`)
 		s.on(h, "rm /var/ballast; systemctl mask colloid.target; sync -f /etc")
 		s.check(h.PowerOff())
 		s.check(h.PowerOn(t.Context()))
 
 		script := "cd /root; mkdir -p /mnt/old; mount --bind -o ro / /mnt/old\n"
-		for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(guide), 3)[1:] {
-			script += block[1]
+		for _, block := range sectionBlocks(t, "runbooks.md", "Get files from a dead host's disk")[1:] {
+			script += block
 		}
 		s.on(h, script+"tar -xOf shop-db-0.tar shop-db/last | grep 'last words'; tar -tvf shop-db-0.tar shop-db/last | grep ' 999/'")
 	})
