@@ -127,6 +127,7 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 	}
 
 	a.ForgetRebootDrain(id)
+	warnOfLastHost(s, id, host)
 	if detach {
 		a.Data("%s accepts no new workloads", host)
 		a.Result.Add(client.KindCell, id, "cordoned")
@@ -142,6 +143,20 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 	a.Talk("To use the host again, run `%s`.", cmdline.Format("colloid cells uncordon %s", host))
 	a.Result.Add(client.KindCell, id, "drained")
 	return nil
+}
+
+// warnOfLastHost warns if a drain can have no effect yet, because all other hosts are down or drained.
+func warnOfLastHost(s *client.Session, cell, host string) {
+	status, err := s.Status(false)
+	if err != nil {
+		return
+	}
+
+	takesWork := func(c api.CellInfo) bool { return c.ID != cell && c.State == api.MemberAlive && !c.Drained }
+	if !slices.ContainsFunc(status.Cells, takesWork) {
+		s.App.Talk("warning: no other host can take the workloads, so %s goes on running them, and starts new ones\n"+
+			"  The drain takes effect when another host is available. To stop a project, use `colloid stop`.", host)
+	}
 }
 
 // Drain drains a cell, and waits until only the workloads and volumes in staying are left on it. staying has the keys of
@@ -178,7 +193,7 @@ func (d *drainWait) run(ctx context.Context, host string, timeout time.Duration)
 			"  Repeat the command once the daemon is back.", host, d.lost)
 	case errors.Is(err, client.ErrTimeout):
 		waited := max(timeout, time.Since(began).Truncate(time.Minute))
-		return exit.Errorf(exit.Failed, "%s accepts no new workloads but is not empty after %v: %s\n"+
+		return exit.Errorf(exit.Failed, "%s is not empty after %v: %s\n"+
 			"  The drain continues. Repeat the command to keep waiting, or cancel the drain with `%s`.",
 			host, waited, d.left, uncordon)
 	}

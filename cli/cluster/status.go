@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/projects"
@@ -79,7 +80,7 @@ func (v statusView) read(s *client.Session) (*api.Status, error) {
 	if len(v.names) == 0 {
 		status, err := s.Status(v.format == client.FormatJSON)
 		if err == nil {
-			explainSplit(status, s.StatusOfPeer)
+			volumes.ExplainSplit(status, s.StatusOfPeer)
 		}
 		return status, err
 	}
@@ -89,7 +90,7 @@ func (v statusView) read(s *client.Session) (*api.Status, error) {
 		return nil, err
 	}
 
-	explainSplit(status, s.StatusOfPeer)
+	volumes.ExplainSplit(status, s.StatusOfPeer)
 
 	// Whatever an isolated cell shows may be stale.
 	all := status.Alarms

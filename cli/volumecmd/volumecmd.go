@@ -113,6 +113,8 @@ about the last 5 seconds can be lost, as in a power cut. With write_back=false, 
 				if format == client.FormatJSON {
 					return a.PrintJSON(append([]api.VolumeStatus{}, status.Volumes...))
 				}
+
+				volumes.ExplainSplit(status, s.StatusOfPeer)
 				return volumes.PrintList(a, status)
 			})
 		},

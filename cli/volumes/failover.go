@@ -223,7 +223,7 @@ func (c *Client) announce(successor api.VolumeReplica) {
 }
 
 func warnOfOldOwner(a *client.App, host string) {
-	a.Talk("Make sure that %s is off. Otherwise it may serve its old data until it reaches the other hosts again.", host)
+	a.Talk("Make sure that %s is off. If it is only cut off, it may still accept writes, which the promoted volumes will lack.", host)
 }
 
 func (c *Client) promotionOf(successor api.VolumeReplica) api.VolumeRequest {

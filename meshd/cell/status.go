@@ -264,7 +264,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
 			add(api.AlarmCellDead.Warning(id.String()+" is dead: it has stopped answering",
-				"Start the host, or repair its network. "+
+				"Start the host. If it is running, check its network and `systemctl status colloid-meshd`. "+
 					"If the host is lost for good, replace it with `colloid cells replace`, or remove it with `"+
 					cmdline.Format("colloid cells forget %s", id.String())+"`.").ForCell(id).Everywhere())
 		}

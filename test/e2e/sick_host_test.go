@@ -252,7 +252,20 @@ func TestAnOperatorWhoReachesBothHalvesIsNotMisled(t *testing.T) {
 	s.eventually("colloid status", "are both running")
 	s.expect(1, "colloid volumes promote --yes --from "+owner.Name, "is running and serves")
 	s.expect(1, "colloid --ssh root@"+spare.Name+" volumes promote --yes --from "+owner.Name, "is running and serves")
+	s.shell("! colloid volumes 2>&1 | grep promote")
 	s.show("colloid volumes promote shop-db --yes", "still serves the volume", "is now owned")
+	s.eventually("colloid status", "only the promoted host's writes will remain")
+
+	s.step("the former owner lacks the space for a second replica", func() {
+		s.on(owner, "fallocate -l $(($(df -B1 --output=avail / | tail -1) - (30 << 20))) /ballast")
+		s.on(spare, "ip route del blackhole "+owner.Address.String())
+		status := s.eventually("colloid status", "keeps an old copy of shop-db-0")
+
+		// The ballast stands for a large database.
+		s.on(owner, "mv /ballast "+shopReplica+".retired-*/")
+		s.on(owner, s.advised(status, "rm -r"))
+		s.pair()
+	})
 }
 
 func TestAddingAHostFailsIfItDiesDuringTheCopy(t *testing.T) {

@@ -48,7 +48,7 @@ func TestDrainWaitsAndReports(t *testing.T) {
 		d.Run("", "cells", "drain", "two").ExpectError(t, exit.Failed, `host "two" not found`)
 		d.ReportWeb("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
 		d.Run("", "cells", "drain", "one", "--timeout", "10ms").ExpectError(t, exit.Failed, "not empty after 10ms",
-			"web (ready, no cell for 1 of 2 replicas)")
+			"no other host can take the workloads", "web (ready, no cell for 1 of 2 replicas)")
 
 		want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x01")
 		if joined := strings.Join(d.Commands(), "\n"); !strings.Contains(joined, want) {

@@ -29,8 +29,10 @@ var causations = []causation{
 		api.AlarmBackupFailing, api.AlarmCleanupFailing, api.AlarmDaemonCrashing, api.AlarmStateUnwritable, api.AlarmVolumeCannotGrow,
 		api.AlarmVolumeDegraded, api.AlarmVolumeHistoryGap, api.AlarmVolumeReplicaFailing, api.AlarmWorkloadSlowFailover,
 	}},
+	{api.AlarmStateUnwritable, haveSameHost, []api.AlarmCode{api.AlarmVolumeDegraded, api.AlarmVolumeReplicaFailing}},
 	{api.AlarmCellDead, reducesMargin, []api.AlarmCode{api.AlarmImageCopies, api.AlarmWorkloadNoFailover}},
 	{api.AlarmDiskFull, reducesMargin, []api.AlarmCode{api.AlarmImageCopies}},
+	{api.AlarmStateUnwritable, reducesMargin, []api.AlarmCode{api.AlarmWorkloadNoFailover}},
 	{api.AlarmDaemonDown, takesHostOut, []api.AlarmCode{api.AlarmWorkloadNoFailover}},
 
 	{api.AlarmVolumeCannotGrow, haveSameVolume, []api.AlarmCode{api.AlarmVolumeFull}},

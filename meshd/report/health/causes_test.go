@@ -16,6 +16,7 @@ func TestAlarmsAreGroupedBelowTheirCause(t *testing.T) {
 	}}
 
 	dead, full := api.Alarm{Code: api.AlarmCellDead, Cell: "a"}, api.Alarm{Code: api.AlarmDiskFull, Cell: "b"}
+	hung := api.Alarm{Code: api.AlarmStateUnwritable, Cell: "d"}
 	tests := []struct {
 		alarm api.Alarm
 		group string
@@ -29,6 +30,9 @@ func TestAlarmsAreGroupedBelowTheirCause(t *testing.T) {
 		{api.Alarm{Code: api.AlarmVolumeFull, Volume: "db"}, full.ID()},
 		{api.Alarm{Code: api.AlarmVolumeCannotGrow, Volume: "db", Cell: "b"}, full.ID()},
 		{api.Alarm{Code: api.AlarmVolumeReplicaFailing, Volume: "db", Cell: "b"}, full.ID()},
+
+		{hung, hung.ID()},
+		{api.Alarm{Code: api.AlarmVolumeReplicaFailing, Volume: "db", Cell: "d"}, hung.ID()},
 
 		{api.Alarm{Code: api.AlarmEdgeDown, Cell: "c"}, ""},
 		{api.Alarm{Code: api.AlarmVolumeFull, Volume: "files"}, ""},

@@ -12,7 +12,7 @@ const (
 	costFault         = 15 * time.Second
 	costBadHost       = 30 * time.Second
 	costSecondBadHost = 60 * time.Second
-	costSlowDisk      = 60 * time.Second
+	costSlowDisk      = 90 * time.Second
 )
 
 // verb is a kind of event. It has either a command, or a beginning and an end on one host.

@@ -25,6 +25,7 @@ func TestCasesThatFoundBugs(t *testing.T) {
 		"a volume flees to a host where it crashes":       "blog on two-hosts with seed 0: cannot-launch home, wait 1.3s, slow-disk next",
 		"a stopping owner outruns its successor":          "blog on no-witness with seed 0: slow-disk home, wait 5s, reboot home for 30s",
 		"a voter without meshd does not count":            "shop on three-hosts with seed 10: kill-meshd next, wait 1.7s, full-disk home",
+		"a stopping host asks for its volume back":        "blog on three-hosts with seed 10: reboot home for 30s, wait 1.7s, kill-meshd next",
 		"a slow spare slows every commit":                 "shop on two-hosts with seed 1: slow-disk next",
 		"a volume stays with a host without meshd":        "shop on three-hosts with seed 1: kill-meshd home",
 		"a drained survivor takes no work":                "shop on two-hosts with seed 1: drain next, wait 5s, power-cut home",

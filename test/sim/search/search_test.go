@@ -64,7 +64,7 @@ func TestPairsOfEvents(t *testing.T) {
 				cases = append(cases, c)
 			}
 		}
-		search(t, layout, cases)
+		t.Run(layout, func(t *testing.T) { search(t, layout, cases) })
 	}
 }
 
