@@ -360,6 +360,7 @@ func FuzzAdmit(f *testing.F) {
 }
 
 func TestOnlyAdditionsWaitForTheAuditLog(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t, "10.64.1.0")
 	first := clusternet.Number(h.policy.Policy().Range.Services().Addr()) + 1
 	withService := func(address uint32) *bpfpb.Network {

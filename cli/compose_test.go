@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/test/clitest"
@@ -115,6 +116,7 @@ func TestCommandsWithoutNamesActOnTheProject(t *testing.T) {
 }
 
 func TestDownDeletesOnlyTheDataThatComposeWould(t *testing.T) {
+	testenv.Full(t)
 	h := newHabits(t, `volumes: ["data:/data", "shared:/shared"]`)
 	h.expect("down -v --yes", exit.Usage, "may keep: shared")
 

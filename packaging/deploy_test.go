@@ -4,6 +4,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 // actionPrelude sets up a job with a stand-in for colloid, which logs its calls. The test against hosts is in test/e2e.
@@ -32,6 +34,7 @@ cat calls output
 `
 
 func TestActionChoosesWhatToDeploy(t *testing.T) {
+	testenv.Full(t)
 	for _, program := range []string{"ssh", "jq"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip("needs the packages openssh-client and jq")

@@ -113,6 +113,7 @@ func (c *containers) log(id runnerd.InstanceID) string {
 
 // This uses the real daemon and a registry, and kills runnerd midway.
 func TestContainerLifecycle(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited true")
 	d := c.daemon(0)
 	d.Run(t)

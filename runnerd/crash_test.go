@@ -30,6 +30,7 @@ func processOf(i *runnerpb.Instance) procfs.Process {
 
 // Covers: F134.
 func TestWorkloadsSurviveRunnerd(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -194,6 +195,7 @@ func TestStopResumesAfterRunnerdCrash(t *testing.T) {
 
 // Covers: F134.
 func TestStateOfPreviousBootIsDiscarded(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	s := h.open()
 	client := runnerdtest.Attach(t, s)
@@ -227,6 +229,7 @@ func TestStateOfPreviousBootIsDiscarded(t *testing.T) {
 
 // This runs everything as UID 65534.
 func TestWithoutRoot(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.OtherUsers)
 
 	const uid = 65534
@@ -281,6 +284,7 @@ func TestWithoutRoot(t *testing.T) {
 
 // runnerd must fit its share of a cell's 80 MB budget.
 func TestMemoryIsSmall(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)

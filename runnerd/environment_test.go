@@ -53,6 +53,7 @@ func (h *host) onDisk(text string) (found string) {
 // Secrets must not appear in any of runnerd's files.
 // Covers: F83.
 func TestProcessGetsSecretsAndFiles(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	command := supplied(t, secretSpec(h, "show"), nil)
@@ -154,6 +155,7 @@ func TestHealthCheckRecoversWhenTheSecretsReturn(t *testing.T) {
 
 // Covers: F83.
 func TestHostileEnvironmentsAreRefused(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	plain := runnerdtest.Spec(h.binary, "sleep")

@@ -108,6 +108,7 @@ func (r *remote) invoke(v *invoke.Invocation) *invoke.Result {
 
 // Covers: F142.
 func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
+	testenv.Full(t)
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	if !client.Hello.RunsWasm || client.Hello.RunsProcess {
@@ -212,6 +213,7 @@ func TestTheWorkerOutlivesItsRunaways(t *testing.T) {
 // The new runnerd reconnects to the same worker, which keeps its state.
 // Covers: F134.
 func TestWorkersOutliveRunnerd(t *testing.T) {
+	testenv.Full(t)
 	h, spec := moduleHost(t, "functions")
 	first := h.open()
 	client := runnerdtest.Attach(t, first)
@@ -306,6 +308,7 @@ func TestKilledWorkerIsStartedAgain(t *testing.T) {
 }
 
 func TestServicesEndWithTheirCode(t *testing.T) {
+	testenv.Full(t)
 	h, spec := moduleHost(t, "service")
 	spec.Restart = workload.RestartNever
 	client := runnerdtest.Attach(t, h.open())

@@ -15,6 +15,7 @@ import (
 )
 
 func TestMeshdCanEndABackoff(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.timing.BackoffFirst, h.timing.BackoffMax = time.Hour, time.Hour
 	client := runnerdtest.Attach(t, h.open())

@@ -282,6 +282,7 @@ func parentOf(t *testing.T, pid int) procfs.Process {
 
 // Covers: F158.
 func TestReadinessFollowsTheHealthCheck(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	port := freePort(t)

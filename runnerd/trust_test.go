@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/internal/workload"
@@ -16,6 +17,7 @@ import (
 )
 
 func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
+	testenv.Full(t)
 	h, l := newHost(t), &trust.Store{Root: trusttest.Key("root")}
 	if err := os.WriteFile(h.policy+".trust", []byte("root "+l.Root.String()), 0o644); err != nil {
 		t.Fatal(err)
@@ -82,6 +84,7 @@ func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
 
 // `colloid trust recover` returns when meshd has passed on the new roster, so runnerd must not be later than that.
 func TestRosterOfANewPinAppliesAtOnce(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.timing.PolicyCheck = time.Hour
 	h.writePolicy("exec *")

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 func TestConfinedProcessReachesOnlyItsOwnDirectory(t *testing.T) {
@@ -66,6 +68,7 @@ func TestConfinedProcessReachesOnlyItsOwnDirectory(t *testing.T) {
 }
 
 func TestNewPolicyFileEndsTheProcess(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	policy := filepath.Join(t.TempDir(), "volumed.policy")
 	ctx := UntilReplaced(t.Context(), policy)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 )
@@ -24,6 +25,7 @@ func TestARestoreReadsOnlyThePartsThatDiffer(t *testing.T) {
 
 // A difference has changed every segment, so none of the restored ones has the hash that the manifest lists.
 func TestAnInterruptedRestoreRepeatsAtMostOnePart(t *testing.T) {
+	testenv.Full(t)
 	const parts = (testSegments + 1) / 2
 	f := newDiskFixture(t)
 	f.write(1, 5, 3)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 )
@@ -35,6 +36,7 @@ func (f *diskFixture) piecesOf(j *job) []*entry {
 }
 
 func TestADayOfScatteredChangesStoresOnlyItsBlocks(t *testing.T) {
+	testenv.Full(t)
 	f := newDatabaseFixture(t)
 	for day := 1; day <= 8; day++ {
 		f.scatter(1, byte(10+day))
@@ -52,6 +54,7 @@ func TestADayOfScatteredChangesStoresOnlyItsBlocks(t *testing.T) {
 }
 
 func TestWhatMakesADayACheckpoint(t *testing.T) {
+	testenv.Full(t)
 	for name, change := range map[string]func(*diskFixture){
 		"the last day's snapshot is gone":      func(f *diskFixture) { delete(f.snapshots, f.catalog().checkpointState(f.name).Content) },
 		"the differences are half of the data": func(f *diskFixture) { f.bytes = 2 * testSegments * blocks.Size },
@@ -113,6 +116,7 @@ func TestAVolumeThatAlwaysChangesMuchIsOneBackupBehind(t *testing.T) {
 }
 
 func TestStandaloneDifferencesSurviveRetention(t *testing.T) {
+	testenv.Full(t)
 	random := rand.New(rand.NewPCG(3, 4))
 	f := newDatabaseFixture(t)
 	for step := range 40 {

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/volumepb"
@@ -376,6 +377,7 @@ func (f *diskFixture) expectWork(j *job, read, hashed int) {
 }
 
 func TestEveryRetainedBackupRestoresItsImage(t *testing.T) {
+	testenv.Full(t)
 	random := rand.New(rand.NewPCG(1, 2))
 	f := newDiskFixture(t)
 	for step := range 36 {
@@ -403,6 +405,7 @@ func TestEveryRetainedBackupRestoresItsImage(t *testing.T) {
 }
 
 func TestADayReadsOnlyTheSegmentsThatItsBaseLacks(t *testing.T) {
+	testenv.Full(t)
 	f := newDiskFixture(t)
 	f.expectWork(f.backUp(0), testSegments, 0)
 	f.expectWork(f.backUp(archiveInterval), 0, 0)
@@ -444,6 +447,7 @@ func TestAnInterruptedBaseResumesWithALaterSnapshot(t *testing.T) {
 }
 
 func TestDifferencesGoOnDuringASlowCheckpoint(t *testing.T) {
+	testenv.Full(t)
 	f := newDiskFixture(t)
 	for range 19 {
 		f.addVolume(1)
@@ -500,6 +504,7 @@ func TestOnlyTheHostWithTheTurnUploadsALargeVolume(t *testing.T) {
 }
 
 func TestALostChangeIsFound(t *testing.T) {
+	testenv.Full(t)
 	f := newDiskFixture(t)
 	f.backUp(0)
 	check := func() error {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 )
@@ -40,6 +41,7 @@ func (f *diskFixture) expectDamage(isCurrent, isOld bool) {
 }
 
 func TestDamageIsRememberedUntilTheDataReadsOrExpires(t *testing.T) {
+	testenv.Full(t)
 	for _, heals := range []bool{true, false} {
 		f := newDiskFixture(t)
 		f.backUp(0)
@@ -138,6 +140,7 @@ func TestOneHostReadsAFullBackupEachMonthAndAnotherResumes(t *testing.T) {
 
 // restic's repair cuts the lost data out of a file.
 func TestASalvageLosesOnlyWhatItAnnounces(t *testing.T) {
+	testenv.Full(t)
 	f := newDiskFixture(t)
 	f.backUp(0)
 	for block := range int64(4) {

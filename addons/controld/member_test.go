@@ -21,6 +21,7 @@ import (
 )
 
 func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
+	testenv.Full(t)
 	p := newTestPlane(t, "a")
 	spec, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "example.com/a:1", ImageDigest: [32]byte{1}})
 	p.must(err)

@@ -12,6 +12,7 @@ import (
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/internal/hostnet/dnat"
 	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/testenv/netnstest"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
@@ -81,6 +82,7 @@ func (c *testCell) update(change func(services []*bpfpb.Service)) {
 }
 
 func TestContainersReachOnlyTheirOwnNetworks(t *testing.T) {
+	testenv.Full(t)
 	c := newCell(t)
 	c.app.Expect(localApp, localDB+":80", localDB+" from "+localApp)
 	c.app.Expect(localApp, remoteApp+":80", remoteApp+" from "+localApp)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 )
 
@@ -205,6 +206,7 @@ func (c *modelCluster) expect(outcome workload.RestorePhase) {
 
 // The first command and a second are each killed at every step. A third then finishes or goes back.
 func TestRestoreCanBeKilledAtEveryStep(t *testing.T) {
+	testenv.Full(t)
 	outcomes := []workload.RestorePhase{workload.RestoreDone, workload.RestoreUndone}
 	const stepsMax = 28
 	for i := range stepsMax * stepsMax * 4 {
@@ -290,6 +292,7 @@ func TestAProjectThatLackedRoomStartsLast(t *testing.T) {
 
 // The restore and a --finish are each killed at every step.
 func TestARestoreWithoutUndoIsNotAbortedOnceDataMayBeGone(t *testing.T) {
+	testenv.Full(t)
 	const stepsMax = 28
 	for i := range stepsMax * stepsMax {
 		c, p := newModel(t)

@@ -62,6 +62,7 @@ func TestImportKnowsEveryNameOfTheState(t *testing.T) {
 
 // A container keeps swapping a directory with a link, at or below the path that is read.
 func TestASwappedLinkLeadsNoReaderOut(t *testing.T) {
+	testenv.Full(t)
 	blog, outside := t.TempDir(), t.TempDir()
 	os.Mkdir(blog+"/uploads", 0o700)
 	os.WriteFile(blog+"/uploads/file", []byte("picture"), 0o600)

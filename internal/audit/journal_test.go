@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"colloid.net/internal/background"
+	"colloid.net/internal/testenv"
 )
 
 func must(t *testing.T, err error) {
@@ -172,6 +173,7 @@ func FuzzUnsignedTail(f *testing.F) {
 
 // A helper's main loop writes entries, and has to stop instances while its disk is slow.
 func TestSlowDiskHoldsUpNoWriter(t *testing.T) {
+	testenv.Full(t)
 	l, _ := filled(t)
 	syncing, fast := make(chan struct{}, 10), make(chan struct{})
 	l.mutex.Lock()

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"colloid.net/internal/testenv"
 )
 
 func frames() []appender {
@@ -177,6 +179,7 @@ func TestConnCarriesFramesOfEverySize(t *testing.T) {
 
 // Covers: F142.
 func TestSendTimesOutOnStalledPeer(t *testing.T) {
+	testenv.Full(t)
 	a, _ := ends(t)
 	began := time.Now()
 	for range 1000 {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // pipeToPass returns a pipe. Tests pass the read end and identify it by writing to the other.
@@ -112,6 +114,7 @@ func TestHelperRejectsDescriptors(t *testing.T) {
 }
 
 func TestSendDescriptorNeverBlocksForLong(t *testing.T) {
+	testenv.Full(t)
 	helper, _ := links(t)
 	read, _ := pipeToPass(t)
 	began := time.Now()

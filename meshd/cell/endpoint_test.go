@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/test/sim"
@@ -13,6 +14,7 @@ import (
 // Each endpoint has one writer, so churn causes no conflicts, all cells agree, and stale endpoints are deleted.
 // Covers: F101.
 func TestEndpointsNeverConflict(t *testing.T) {
+	testenv.Full(t)
 	for seed := uint64(1); seed <= 3; seed++ {
 		w := cluster(t, sim.Options{Seed: seed, Cells: 10})
 		w.Run(15 * time.Second)

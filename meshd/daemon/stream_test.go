@@ -266,6 +266,7 @@ func TestSlowClientAppliesBackpressure(t *testing.T) {
 
 // Whatever the client has sent in the meantime arrives once, and in order.
 func TestStreamWaitsForASyncingCell(t *testing.T) {
+	testenv.Full(t)
 	a, b, target := pair(t, reactor.DriverAuto)
 	b.inspect(func(c *cell.Cell) {
 		attempts := 0

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/procfs"
 )
@@ -81,6 +82,7 @@ func server(t *testing.T, text *atomic.Pointer[string]) (port uint16, count *ato
 
 // Covers: F158.
 func TestWithoutPortsRunningIsReady(t *testing.T) {
+	testenv.Full(t)
 	began := time.Now()
 	if r := next(t, run(t, Check{Spec: &workload.Spec{}})); !r.ready || time.Since(began) < RunningIsReady {
 		t.Fatalf("%+v after %v", r, time.Since(began))

@@ -150,6 +150,7 @@ func hangUp(http.Handler) http.Handler {
 // The registry is not contacted if peers have the whole image, and the image is shared onwards.
 // Covers: F76.
 func TestPeersComeBeforeTheRegistry(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(3<<20))))
@@ -498,6 +499,7 @@ func (p *busyCells) Blob(ctx context.Context, image, digest [32]byte, offset int
 }
 
 func TestPullWaitsForABusyCell(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(1<<10))))
@@ -512,6 +514,7 @@ func TestPullWaitsForABusyCell(t *testing.T) {
 
 // Just after a push, no cell knows yet that the image has copies, and the one that has it may be too busy to answer.
 func TestSilenceOfACellDoesNotMeanThatAnImageIsMissing(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(1<<10))))

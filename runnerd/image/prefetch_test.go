@@ -34,6 +34,7 @@ func within(t *testing.T, what string, condition func() bool) {
 
 // A prefetch does not delay another pull or use a slot, and resumes afterwards.
 func TestPrefetchYieldsToPull(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r, slow, image, _ := slowRegistry(t)
 	needed := digestOf(t, r.Push(t, "needed:1", small(t, runtime.GOARCH, "needed")))
@@ -76,6 +77,7 @@ func TestPrefetchYieldsToPull(t *testing.T) {
 }
 
 func TestPrefetchWaitsForActivePulls(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r, slow, image, _ := slowRegistry(t)
 	later := digestOf(t, r.Push(t, "later:1", small(t, runtime.GOARCH, "later")))
@@ -194,6 +196,7 @@ func niceOf(t *testing.T, argument string) int {
 }
 
 func TestModulePrefetch(t *testing.T) {
+	testenv.Full(t)
 	r, slow, _, module := slowRegistry(t)
 	slow.Store(false)
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })

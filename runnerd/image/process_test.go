@@ -233,6 +233,7 @@ func TestStoreExitsWhenIdle(t *testing.T) {
 // SIGKILL at any point leaves no partial layer, and a retry succeeds.
 // Covers: F140.
 func TestKilledWhileUnpacking(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	content := map[string]string{}

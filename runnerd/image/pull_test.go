@@ -91,6 +91,7 @@ func onBlob(answer http.HandlerFunc) func(http.Handler) http.Handler {
 // Each kind of misbehaviour yields a clear error and leaves no files.
 // Covers: F146.
 func TestHostileRegistry(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(300<<10))
@@ -189,6 +190,7 @@ func sizeOf(t testing.TB, image v1.Image, path string) int64 {
 
 // Covers: F146.
 func TestHTTPAndPrivateRegistriesRequirePolicy(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	secure, plain := imagetest.NewRegistry(t), imagetest.NewPlainRegistry(t)
 	image := small(t, runtime.GOARCH, "x")
@@ -322,6 +324,7 @@ func (c *cutting) Write(p []byte) (int, error) {
 // This covers resuming within a pull, in a later pull, and after a corrupt beginning.
 // Covers: F146.
 func TestInterruptedPullResumes(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(1<<20))

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/shim"
@@ -60,6 +61,7 @@ func TestSamplesAreKeptForADay(t *testing.T) {
 }
 
 func TestARunningInstanceKeepsMoreThanTwoFiles(t *testing.T) {
+	testenv.Full(t)
 	const lineSize = 1 << 10
 	const perFile = shim.LogFileMax / lineSize
 	const lines = 4*perFile + 1

@@ -339,6 +339,7 @@ func TestAddressesOfAContainerAreInUseAtOnce(t *testing.T) {
 }
 
 func TestContainersReachEachOtherAndTheOutside(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	a, b := s.prepare("a"), s.prepare("b")
 	for i, own := range both(a) {
@@ -363,6 +364,7 @@ func TestContainersReachEachOtherAndTheOutside(t *testing.T) {
 }
 
 func TestPublishedPorts(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	a := s.prepare("a", workload.Port{Host: 8080, Container: 80}, workload.Port{Host: 8053, Container: 54, Protocol: workload.UDP})
 	b := s.prepare("b")

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/record"
 )
@@ -15,6 +16,7 @@ import (
 // This runs random sequences of Take, Return and reopening.
 // Covers: F139.
 func TestRangesAreNeverShared(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	round := 0
 	rapid.Check(t, func(t *rapid.T) {

@@ -53,6 +53,7 @@ func TestSandboxOwnersInsideAndOutside(t *testing.T) {
 
 // Covers: F139.
 func TestSandboxUsersAreThoseOfTheImage(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for user, want := range map[string]string{
 		"app:root": "uid=1000(app) gid=0(root)", "1000": "uid=1000(app) gid=1000(app)", "77": "uid=77 gid=0",
@@ -332,6 +333,7 @@ func TestASandboxWithoutAnImage(t *testing.T) {
 // TestOutputOfAContainerIsBounded has a container that writes as fast as it can.
 // Covers: F147.
 func TestOutputOfAContainerIsBounded(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := newBox(t)
 	b.config.LogRate = 256 << 10

@@ -6,9 +6,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 func TestContainersInheritNoSignalState(t *testing.T) {
+	testenv.Full(t)
 	// posix_spawn ignores signal 32 in its child, nohup SIGHUP, and a shell SIGTTOU.
 	for _, number := range []int{32, 34, int(unix.SIGHUP), int(unix.SIGTTOU)} {
 		var original signalAction

@@ -90,6 +90,7 @@ func TestWASIArgumentsEnvironmentAndStdio(t *testing.T) {
 }
 
 func TestWASIFiles(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	volume := func(s *Settings) { s.Volumes = []Volume{{directory, "/data"}} }
 	code, output := wasiRun(t, volume, "files")
@@ -118,6 +119,7 @@ gone true
 }
 
 func TestWASIReadOnlyVolumes(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	if err := os.WriteFile(filepath.Join(directory, "file"), []byte("kept"), 0o644); err != nil {
 		t.Fatal(err)
@@ -184,6 +186,7 @@ func TestWASICannotEscapeVolume(t *testing.T) {
 
 // This runs the in-house cases in testdata/wasi, each with an empty volume. It is not the upstream WASI test suite.
 func TestWASIPreview1(t *testing.T) {
+	testenv.Full(t)
 	binary, err := wasiProgram()
 	if err != nil {
 		t.Fatal(err)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 // direct returns the modules a go.mod requires by name, without those marked as indirect.
@@ -57,6 +59,7 @@ var programLine = regexp.MustCompile("(?m)^\\| `(colloid|meshd|runnerd)` \\| ([^
 
 // Network-facing and privileged binaries link exactly the documented modules.
 func TestBinariesLinkDocumentedModules(t *testing.T) {
+	testenv.Full(t)
 	text, err := os.ReadFile(root + "docs/dependencies.md")
 	if err != nil {
 		t.Fatal(err)

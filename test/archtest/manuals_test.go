@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"colloid.net/cli"
+	"colloid.net/internal/testenv"
 )
 
 // manual is a parsed Markdown document.
@@ -100,6 +101,7 @@ func shellLines(block string) (lines []string) {
 }
 
 func TestManualsShowCommandsThatParse(t *testing.T) {
+	testenv.Full(t)
 	checked := 0
 	for _, m := range loadManuals(t) {
 		for _, block := range m.blocks {
@@ -241,6 +243,7 @@ var (
 var notPaths = []string{"runnerd.policy"}
 
 func TestManualsNamePathsThatExist(t *testing.T) {
+	testenv.Full(t)
 	for _, m := range loadManuals(t) {
 		var paths []string
 		for _, span := range m.spans {
@@ -312,6 +315,7 @@ var (
 
 // test/invariants checks the numbered requirements against its own list.
 func TestCitedInvariantsAreDocumented(t *testing.T) {
+	testenv.Full(t)
 	invariants := readText(t, "docs/design/invariants.md")
 	for _, f := range loadTree(t) {
 		cited := strings.Join(coversLine.FindAllString(readText(t, f.path), -1), " ")

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"colloid.net/cli"
+	"colloid.net/internal/testenv"
 )
 
 var (
@@ -167,6 +168,7 @@ func (c *commandCheck) source(t *testing.T, text string) {
 
 // Operators paste the commands that messages, help, guides and the console show.
 func TestPrintedCommandsParse(t *testing.T) {
+	testenv.Full(t)
 	substitution := regexp.MustCompile(`\$\{[^}]*\}`)
 	commentBreak := regexp.MustCompile(`\n *#`)
 

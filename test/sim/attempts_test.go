@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
 )
@@ -100,6 +101,7 @@ func TestAttempts_StartedScheduleWaitsForItsNextTime(t *testing.T) {
 }
 
 func TestAttempts_ScheduledRunOutlastsADeploy(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	stateless := func(*workload.Spec) {}
 	stateful := func(w *workload.Spec) {
@@ -201,6 +203,7 @@ func TestAttempts_RunWithoutFailoverLeavesACellThatCannotTakeIt(t *testing.T) {
 }
 
 func TestAttempts_ScheduledRunAvoidsAFullDisk(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	fill := func(n *Node) {

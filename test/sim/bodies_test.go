@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/workloads/blobs"
@@ -40,6 +41,7 @@ func applyFileOfSize(t *testing.T, w *World, store bool, size int) (id blobs.ID)
 }
 
 func TestBodySurvivesItsWriterAndCorruption(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/internal/control/fsm"
 	"colloid.net/internal/control/protocol"
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
@@ -96,6 +97,7 @@ func (w *planeWorld) judges(n *Node, fresh, skewed bool, action string) {
 }
 
 func TestHostsRejectLowerIndexesOldEpochsAndDirectWrites(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := newPlaneWorld(t)
 	deposed := w.signed(w.change(Spec(4, "/bin/v1")))
@@ -126,6 +128,7 @@ func TestHostsRejectLowerIndexesOldEpochsAndDirectWrites(t *testing.T) {
 }
 
 func TestOutageAndFreezeHoldOnlyNewRevisions(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := newPlaneWorld(t)
 	w.runs(w.commit(Spec(4, "/bin/v1")), w.nodes...)
@@ -157,6 +160,7 @@ func TestOutageAndFreezeHoldOnlyNewRevisions(t *testing.T) {
 }
 
 func TestClockSkewHoldsNewRevisionsButNotRestarts(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
 		w := newPlaneWorld(t)

@@ -106,6 +106,7 @@ func TestUpdate_CellIsDrainedDuringAStalledUpdate(t *testing.T) {
 }
 
 func TestUpdate_InstancesAreReachedOnTheirOwnPort(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := newSiteWith(t, Scenario{Cells: 3, Routing: true}.options(nil), Machine{})
 	s.pass(15 * time.Second)
@@ -439,6 +440,7 @@ func TestUpdate_PowerLossDoesNotDowngradeData(t *testing.T) {
 }
 
 func TestUpdate_ForgettingACellKeepsTheRevisionOfItsData(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := newSite(t, 5, Machine{})
 	patient := func(image string) func(*workload.Spec) {

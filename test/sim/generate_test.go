@@ -6,10 +6,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 // Scenarios with NATs stay recoverable because one public machine keeps its state.
 func TestGenerateKeepsOnePublicCellIntact(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	behind := 0
 	for seed := range uint64(4000) {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
@@ -62,6 +63,7 @@ func (s site) watchAllowList(d time.Duration, image, want string) {
 }
 
 func TestFailedUpdateLeavesTheOldVersionGuarded(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const key, office, home = "spread.web", "192.0.2.1", "192.0.2.2"
 	s := newSite(t, 3, Machine{})

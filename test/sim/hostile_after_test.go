@@ -100,6 +100,7 @@ func TestForgedClaimsBlockNoWriteAfterTheRevocation(t *testing.T) {
 
 // Made-up identities fill the store's memory with values of keys that honest cells use.
 func TestValuesOfMadeUpWritersGoAfterTheRevocation(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3, KeysMax: 1000})
 	run(t, w, 15*time.Second)

@@ -337,6 +337,7 @@ func floodUnder(prefixes []string, from *Node, writer identity.Identity, count i
 }
 
 func TestRevocationWorksInAFullStoreAndTheJunkGoes(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const keysMax = 1000
 	w := form(t, Options{Seed: 1, Cells: 4, KeysMax: keysMax})

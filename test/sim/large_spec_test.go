@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
@@ -60,6 +61,7 @@ func TestLargeSpecSurvivesLossRestartsAndItsWriter(t *testing.T) {
 
 // Each register has only one foreign value, and the number of keys stays within the limit.
 func TestLargeValuesOfMadeUpWritersGoAfterTheRevocation(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3, KeysMax: 2000})
 	run(t, w, 15*time.Second)

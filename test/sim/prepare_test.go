@@ -147,6 +147,7 @@ func TestFailoverNeedsNoPull(t *testing.T) {
 
 // Every cell's status says when a failover would have to wait for an image, and stops saying so once it would not.
 func TestStatusReportsACandidateWithoutTheImage(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := standing(t, Options{Seed: 2, Cells: 3}, slowFetch)
 	s := container("a", nil)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
@@ -155,6 +156,7 @@ func TestRestoreUnderFaults(t *testing.T) {
 
 // A host dies with a step that only it has stored, and returns after the restore has been finished elsewhere.
 func TestStepOfAnEndedRestoreIsNoConflict(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const key = "spread.web"
 	for name, phase := range map[string]workload.RestorePhase{"hold": workload.RestoreDone, "release": workload.RestoreNone} {
@@ -191,6 +193,7 @@ func TestStepOfAnEndedRestoreIsNoConflict(t *testing.T) {
 }
 
 func TestNoRollbackCrossesARestore(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := newRestoreWorld(t, 2)
 	w.restore(imageCrashes, func() {})
@@ -202,6 +205,7 @@ func TestNoRollbackCrossesARestore(t *testing.T) {
 }
 
 func TestHeldProjectRefusesChangesAndRaisesAnAlarm(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := newRestoreWorld(t, 1)
 	n, other := w.nodes[0], w.nodes[1]

@@ -23,6 +23,7 @@ func shrunkToOne(t *testing.T) (w *World, last *Node) {
 }
 
 func TestLastCellOfAShrunkClusterStartsAtOnce(t *testing.T) {
+	testenv.Full(t)
 	w, last := shrunkToOne(t)
 	for _, uptime := range []time.Duration{time.Minute, 72 * time.Hour} {
 		run(t, w, uptime)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/seal"
@@ -77,6 +78,7 @@ func agree(nodes ...*Node) bool {
 }
 
 func TestRevocationExpelsALiveCell(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := form(t, Options{Seed: 2, Cells: 3, Ed25519: true})
 	run(t, w, 15*time.Second)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/workloads/reconcile"
@@ -122,6 +123,7 @@ func (s site) expectStatus(key, state, reason string, alarm bool) {
 func withVolume(s *workload.Spec) { s.Volumes = []workload.Volume{{Name: "d", MountPath: "/data"}} }
 
 func TestSafety_JoinMovesNothing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	for i := range 8 {
@@ -136,6 +138,7 @@ func TestSafety_JoinMovesNothing(t *testing.T) {
 }
 
 func TestSafety_NewcomersEvictNothing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for reason, test := range map[string]struct {
 		machine Machine
@@ -390,6 +393,7 @@ func TestSafety_LeaveTimeoutStopsNothing(t *testing.T) {
 }
 
 func TestSafety_OnlyMemberFreesTombstonesAfterARestart(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	s.pass(time.Minute)

@@ -5,11 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
 )
 
 func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, edit := range map[string]func(*workload.Spec){
 		"unplaceable": func(w *workload.Spec) { w.MemoryMiB = 512 << 10 },

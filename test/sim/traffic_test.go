@@ -115,6 +115,7 @@ func TestFloodOfOneActor(t *testing.T) {
 // A quiet cluster sends a probe and an answer per cell and second, and little else (AVAIL-4).
 // Covers: AVAIL-4, F60.
 func TestQuietCluster(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, cells := range []int{2, 5, 20} {
 		w := form(t, Options{Seed: 1, Cells: cells})
@@ -138,6 +139,7 @@ func withoutGossip(w *World) {
 // Under steady writes and without gossip, every write is everywhere within two rounds.
 // Covers: F52.
 func TestAntiEntropyAlone(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 15*time.Second)
@@ -255,6 +257,7 @@ func TestSmallestCellLimitsAll(t *testing.T) {
 // A write supersedes all earlier ones, even if their writers do not fit in one record's context.
 // Covers: F49.
 func TestFortyActorsOfOneKey(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 40})
 	oracle := newOracle(w)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/internal/workload"
@@ -281,6 +282,7 @@ func TestConcurrentSignedEditsConflict(t *testing.T) {
 }
 
 func TestOnlyAnAdminRevokesACell(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := newTrustWorld(t)
 	spec := w.declare("spread.web", Spec(3, "/bin/v1")).Value
@@ -398,6 +400,7 @@ func TestOnlyAnAdminDrainsOrLabelsACell(t *testing.T) {
 }
 
 func TestDeletedWorkloadsLeaveASignedStore(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := newTrustWorld(t)
 	spec := w.declare("spread.web", Spec(4, "/bin/v1")).Value

@@ -301,6 +301,7 @@ func TestVolumePartitionByPolicy(t *testing.T) {
 }
 
 func TestVolumePlannedMovesLoseNothing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for factor := uint8(1); factor <= 3; factor++ {
 		w := newVolumeWorld(t, 2, 5, workload.FailoverDefault, factor)

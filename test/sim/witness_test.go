@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 )
 
@@ -62,6 +63,7 @@ func TestWithAWitnessASpareThatBootsAloneTakesOver(t *testing.T) {
 }
 
 func TestTheWitnessRefusesAStaleSurvivor(t *testing.T) {
+	testenv.Full(t)
 	c := newWitnessedPair(t)
 	owner, spare := c.pair()
 	spare.PowerOff()
@@ -81,6 +83,7 @@ func TestTheWitnessRefusesAStaleSurvivor(t *testing.T) {
 }
 
 func TestWhileTheWitnessIsDownTheOwnerSurvivesTheSpare(t *testing.T) {
+	testenv.Full(t)
 	c := newWitnessedPair(t)
 	owner, spare := c.pair()
 	c.SetWitnessDown(true)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"colloid.net/internal/helper"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
@@ -208,6 +209,7 @@ func TestViewsAndExportsHideWhatOnlySnapshotsKeep(t *testing.T) {
 }
 
 func TestSnapshotsGiveWayToWrites(t *testing.T) {
+	testenv.Full(t)
 	o := newSoleOwner(t)
 	o.fill("a")
 	protected := o.takeFor(volumepb.ReasonManual)
@@ -229,6 +231,7 @@ func TestSnapshotsGiveWayToWrites(t *testing.T) {
 // The image is synced only by a checkpoint, and the log cannot be read without one. After a power cut, the image alone can
 // therefore have any part of the latest writes, such as half of a rollback.
 func TestALoneReplicaSurvivesTheLossOfACheckpointFile(t *testing.T) {
+	testenv.Full(t)
 	for _, name := range []string{"checkpoint", "checkpoint-copy"} {
 		o := newSoleOwner(t)
 		o.fill("ab")
@@ -250,6 +253,7 @@ func TestALoneReplicaSurvivesTheLossOfACheckpointFile(t *testing.T) {
 }
 
 func TestALoneReplicaNoticesAnErasedLog(t *testing.T) {
+	testenv.Full(t)
 	o := newSoleOwner(t)
 	o.fill("ab")
 	o.await("the image", o.volume.replica.Rest.IsPossible)
@@ -266,6 +270,7 @@ func TestALoneReplicaNoticesAnErasedLog(t *testing.T) {
 }
 
 func TestARescueWithoutACheckpointFindsTheHistory(t *testing.T) {
+	testenv.Full(t)
 	o := newSoleOwner(t)
 	o.fill("ab")
 	id := o.take()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
@@ -60,6 +61,7 @@ func TestARollbackCanBeUndoneUnlessItDiscards(t *testing.T) {
 }
 
 func TestNoDataIsReplacedBeneathAFileSystem(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	o := newSoleOwner(t)
 	o.fill("a")

@@ -226,6 +226,7 @@ func TestNoEmptyVolumeWithoutCreate(t *testing.T) {
 }
 
 func TestTransferResumesAndSendsOnlyTheDelta(t *testing.T) {
+	testenv.Full(t)
 	a, b := own(t, open(t, t.TempDir()), 1), open(t, t.TempDir())
 	data := make([]byte, 4<<20)
 	rand.NewChaCha8([32]byte{}).Read(data)

@@ -112,6 +112,7 @@ func (f *fixture) own() {
 }
 
 func TestWriterWithoutShimBlocksSnapshotAndSeal(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	f := start(t, directory)
 	f.own()
@@ -336,6 +337,7 @@ func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
 }
 
 func TestVolumeIsAtRestOnlyAfterASnapshotWithoutUsers(t *testing.T) {
+	testenv.Full(t)
 	f := start(t, t.TempDir())
 	f.own()
 	g := f.group("db-0")

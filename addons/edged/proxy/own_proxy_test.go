@@ -14,6 +14,7 @@ import (
 
 	"github.com/pires/go-proxyproto"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 )
 
@@ -78,6 +79,7 @@ func TestOwnProxyGetsOnlyTheHostsWithoutRoutes(t *testing.T) {
 }
 
 func TestConnectionsWaitForTheOwnProxy(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	e := startEdge(t)
 	moving := ownProxyOn(e.secure, ready(closedPort))

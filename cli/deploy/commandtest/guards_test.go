@@ -222,6 +222,7 @@ func scenarios() []scenario {
 }
 
 func TestEveryGuardHoldsInEveryCommand(t *testing.T) {
+	testenv.Full(t)
 	for _, code := range plan.Guards() {
 		if !slices.ContainsFunc(scenarios(), func(s scenario) bool { return s.code == code }) {
 			t.Errorf("the guard %s has no scenario", code)

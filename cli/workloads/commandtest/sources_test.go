@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
+	"colloid.net/internal/testenv"
 	"colloid.net/test/clitest"
 )
 
@@ -76,6 +77,7 @@ var projectsThatUseALink = map[string]string{
 }
 
 func TestProjectUsesOnlyItsOwnFiles(t *testing.T) {
+	testenv.Full(t)
 	for name, text := range projectsThatUseALink {
 		for target, refusal := range map[string]string{
 			".config/colloid": "never sent", ".ssh": "never sent", "other": "--allow-path", "shop/.git": "--allow-path",

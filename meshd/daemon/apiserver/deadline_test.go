@@ -6,12 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 )
 
 // The write deadline of a large reply must not affect later replies.
 // Covers: F136.
 func TestWriteDeadlineIsPerReply(t *testing.T) {
+	testenv.Full(t)
 	const long = 400 << 10 // larger than the socket buffer
 	path, _ := serve(t, func(o *Options) {
 		o.requestTimeout = time.Second

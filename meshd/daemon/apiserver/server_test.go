@@ -352,6 +352,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 // Invocations are logged without their arguments, and are rate-limited.
 // Covers: F135.
 func TestInvocationsAreLogged(t *testing.T) {
+	testenv.Full(t)
 	path, j := serve(t, nil)
 	client, err := api.Dial(path)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/unixsock"
 	"golang.org/x/sys/unix"
@@ -179,6 +180,7 @@ func TestStreamsOfOneClient(t *testing.T) {
 // A client that disconnects while its write is blocked is detected.
 // Covers: F136.
 func TestBlockedClientDisconnectIsDetected(t *testing.T) {
+	testenv.Full(t)
 	c, opened := connected(t, levelWrite, true)
 	say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Kind: api.StreamExec, Name: "spread.web"}).Append(nil))
 	hear(t, c)

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/network/dns"
 )
 
@@ -66,6 +67,7 @@ func TestFailingUpstreamIsSkipped(t *testing.T) {
 
 // H8.
 func TestDeadUpstreamDelaysOnlyTheFirstQuery(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	var alive atomic.Bool
 	first := upstream(t, func(query []byte) [][]byte {
@@ -98,6 +100,7 @@ func TestDeadUpstreamDelaysOnlyTheFirstQuery(t *testing.T) {
 }
 
 func TestAnswersAreCachedUntilTheyExpire(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	var queries atomic.Int32
 	at := forwardingTo(t, upstream(t, func(query []byte) [][]byte {

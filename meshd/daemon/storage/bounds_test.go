@@ -18,6 +18,7 @@ import (
 
 // Concurrent appends share one sync, and a single append is not delayed.
 func TestAppendsAreBatched(t *testing.T) {
+	testenv.Full(t)
 	disk := newMemoryDisk()
 	r := newResults()
 	d, _, err := openDisk(disk, "/state", "m", Options{Completed: r.completed, Window: time.Second})

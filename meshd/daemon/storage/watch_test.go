@@ -247,6 +247,7 @@ func TestRepairToleratesDirectorySwap(t *testing.T) {
 // A write between a deletion and its repair is either stored durably or rejected.
 // Covers: F157.
 func TestNoWriteIsAcknowledgedIntoADeletedFile(t *testing.T) {
+	testenv.Full(t)
 	w := newWatched(t)
 	for i := range uint64(50) {
 		os.Remove(filepath.Join(w.path, nameLog))

@@ -239,6 +239,7 @@ func TestForwardedCallsAreBounded(t *testing.T) {
 
 // Covers: F144.
 func TestUnresponsiveWorkerTimesOut(t *testing.T) {
+	testenv.Full(t)
 	r := startDaemon(t)
 	f := r.connectWorker("wasm.w", 0, 0)
 	f.hello()

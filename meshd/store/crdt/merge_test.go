@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -22,6 +23,7 @@ func seeded(t *rapid.T) *rand.Rand {
 // Stores converge to the model's join under any order, duplication and fragmentation. An 8-bit hash also exercises
 // collisions.
 func TestStrongEventualConsistency(t *testing.T) {
+	testenv.Full(t)
 	for _, mask := range []uint64{^uint64(0), 0xff << 56, 0} {
 		t.Run(fmt.Sprintf("mask %x", mask), func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) { checkSEC(t, mask) })

@@ -121,6 +121,7 @@ func TestBucketTargetsGivePoorCoverage(t *testing.T) {
 // nothing.
 // Covers: F28.
 func TestDeadPeerDoesNotFillTheRing(t *testing.T) {
+	testenv.Full(t)
 	for _, n := range []int{3, 5, 20} {
 		w := newNetwork(uint64(n), n, 0, 0)
 		writer := w.nodes[0]

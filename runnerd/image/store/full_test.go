@@ -15,6 +15,7 @@ import (
 // Imports stop before the disk is full and leave no files.
 // Covers: F140.
 func TestAFullDiskRefuses(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Mounts)
 
 	disk := t.TempDir()

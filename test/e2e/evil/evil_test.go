@@ -257,6 +257,7 @@ func countRuns(v *victim) (count int) {
 
 // Covers: F132.
 func TestHostileCommands(t *testing.T) {
+	testenv.Full(t)
 	v := newVictim(t)
 	client := v.run(v.listed("args any"))
 	good := func() *runnerpb.Start {

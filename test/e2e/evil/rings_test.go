@@ -66,6 +66,7 @@ func (v *victim) takeRings() *Rings {
 
 // Covers: F133.
 func TestTruncationAndHostileEventfds(t *testing.T) {
+	testenv.Full(t)
 	v := newVictim(t)
 	v.run(v.listed("args any")).Close()
 	full := []byte{0xFE, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF}
@@ -92,6 +93,7 @@ func TestTruncationAndHostileEventfds(t *testing.T) {
 
 // Covers: F133.
 func TestDescriptorFloods(t *testing.T) {
+	testenv.Full(t)
 	v := newVictim(t)
 	v.run(v.listed("args any")).Close()
 	null, err := os.Open(os.DevNull)

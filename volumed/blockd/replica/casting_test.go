@@ -297,6 +297,7 @@ func TestAnIdlePairRestsAndRenewsHourly(t *testing.T) {
 }
 
 func TestTheOwnerOfAPairGoesOnAlone(t *testing.T) {
+	testenv.Full(t)
 	for name, c := range map[string]struct {
 		fail  func(*cell)
 		pause time.Duration
@@ -644,6 +645,7 @@ func (p *pair) expectBothToStop() {
 }
 
 func TestReplicasThatHaveDivergedStopUntilOneIsRecovered(t *testing.T) {
+	testenv.Full(t)
 	for name, diverge := range divergences {
 		for _, apart := range []time.Duration{0, 10 * time.Second} {
 			t.Run(fmt.Sprint(name, " for ", apart), func(t *testing.T) {

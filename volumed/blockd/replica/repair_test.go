@@ -218,6 +218,7 @@ func TestACopyDoesNotOverwriteTheOnlyIntactSector(t *testing.T) {
 
 // Both current replicas have a bad sector in an extent that the third one has to copy.
 func TestACopyKeepsTheLastIntactSectorIfItIsCurrent(t *testing.T) {
+	testenv.Full(t)
 	flipData := func(d *simDisk) { d.image().flip(quietOffset) }
 	for name, test := range map[string]struct {
 		first string // the text that is written to the sector while the third replica is down

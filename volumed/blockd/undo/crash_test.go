@@ -215,6 +215,7 @@ func runTrials(t *testing.T, covers []string, faults ...func(*trial)) {
 func TestEveryPrefixIsValid(t *testing.T) { runTrials(t, []string{"resumed rollbacks"}) }
 
 func TestEveryPrefixIsValidOnAFullDisk(t *testing.T) {
+	testenv.Full(t)
 	runTrials(t, []string{"refusals for lack of space"}, (*trial).fillDisk, (*trial).fillDisk)
 }
 
@@ -223,10 +224,12 @@ func TestEveryPrefixOfAnImportIsValid(t *testing.T) {
 }
 
 func TestOnlySnapshotsFromAfterARescueAreTrusted(t *testing.T) {
+	testenv.Full(t)
 	runTrials(t, []string{"untrusted snapshots"}, (*trial).rescue)
 }
 
 func TestDamageNeverYieldsWrongDataOrFailsAWrite(t *testing.T) {
+	testenv.Full(t)
 	runTrials(t, []string{"unreadable sectors", "untrusted snapshots"}, (*trial).damageSectors, (*trial).damageSectors)
 }
 

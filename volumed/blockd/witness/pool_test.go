@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
 )
@@ -125,6 +126,7 @@ func TestAFailingWitnessGetsNoNewTickets(t *testing.T) {
 
 // TestAnIdlePairRestsAndRenewsHourly of package replica shows that a healthy volume makes just these three calls an hour.
 func TestTwentyVolumesSendFewRequests(t *testing.T) {
+	testenv.Full(t)
 	synctest.Test(t, func(t *testing.T) {
 		b := newBucket()
 		owner, spare := startHost(t, b), startHost(t, b)
