@@ -27,6 +27,18 @@ var sickMutants = []mutant{
 		suite: suite{"test/sim", "TestAFullDiskIsNotifiedOnce"},
 	},
 	{
+		name:  "sick-stuck-copy-hides-the-old-replica",
+		file:  "meshd/volumes/synchronous/space.go",
+		edits: []edit{{"mib > largest {", "mib < largest {"}},
+		suite: suite{"meshd/volumes/synchronous", "TestAStuckCopy"},
+	},
+	{
+		name:  "sick-lease-counts-as-data",
+		file:  "internal/projects/redundancy.go",
+		edits: []edit{{" || v.OnlyLease", ""}},
+		suite: suite{"internal/projects", "TestALeaseIsNoData"},
+	},
+	{
 		name:  "sick-judge-misses-ignored-dependencies",
 		file:  "meshd/workloads/jobs.go",
 		edits: []edit{{"d workload.Dependency) bool {", "d workload.Dependency) bool { return true;"}},
