@@ -254,7 +254,7 @@ func TestAnOperatorWhoReachesBothHalvesIsNotMisled(t *testing.T) {
 	s.expect(1, "colloid --ssh root@"+spare.Name+" volumes promote --yes --from "+owner.Name, "is running and serves")
 	s.shell("! colloid volumes 2>&1 | grep promote")
 	s.show("colloid volumes promote shop-db --yes", "still serves the volume", "is now owned")
-	s.eventually("colloid status", "only the promoted host's writes will remain")
+	s.eventually("colloid status", "(?s)only the promoted host's writes will remain.*may have writes that the volume lacks")
 
 	s.step("the former owner lacks the space for a second replica", func() {
 		s.on(owner, "fallocate -l $(($(df -B1 --output=avail / | tail -1) - (30 << 20))) /ballast")
