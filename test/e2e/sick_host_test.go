@@ -274,9 +274,11 @@ func TestAddingAHostFailsIfItDiesDuringTheCopy(t *testing.T) {
 	s := startSmallShop(t, 2, "root@host1", "One copy")
 	s.shell("colloid exec shop-db -- dd if=/dev/urandom of=/var/lib/postgresql/ballast bs=1M count=200 conv=fsync")
 
+	// The copy stalls, so that the host dies after its set-up, and before it has the data.
 	go func() {
-		s.host(2).Run(t.Context(), "until [ -d "+shopReplica+" ]; do sleep 0.1; done")
+		s.host(2).Run(t.Context(), "until [ -d "+shopReplica+" ]; do sleep 0.1; done; systemctl kill -s STOP colloid-blockd")
+		s.hosts.Shell(t.Context(), "until grep -q 'is a member' added.txt; do sleep 0.1; done")
 		s.host(2).PowerOff()
 	}()
-	s.expect(1, "colloid cells add root@host2")
+	s.expect(1, "colloid cells add root@host2 > added.txt", "no longer answers")
 }
