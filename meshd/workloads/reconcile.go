@@ -326,11 +326,8 @@ func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) 
 		}
 
 		x := decide.Instance{Cell: cell, MoveTo: rc.rebalancer.requestedMove(view, cell, record)}
-
-		// A reservation is the result of a search that knew of the move. If it were sent away, the next search would make it again.
-		followsLead := view.spec != nil && view.group == "" && record.State != schema.EndpointReserved
-		if x.MoveTo == 0 && followsLead {
-			x.MoveTo = rc.tenancy.moveWithLead(view, cell)
+		if x.MoveTo == 0 && view.spec != nil && view.group == "" {
+			x.MoveTo = rc.tenancy.moveInstanceWithLead(view, cell, record)
 		}
 		x.Awaited = rc.jobs.isAwaited(view, cell, record)
 		x.Displaced = w.Rivals[cell] && rc.views.hasRival(view, cell, record)

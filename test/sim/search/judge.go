@@ -21,6 +21,8 @@ const (
 	restAfter = 25 * time.Second
 	// restWithin is the deadline for that, from the last event.
 	restWithin = 4 * time.Minute
+	// startsMax is how often the cells may start one service in a case. More starts are a loop, even if that ends by itself.
+	startsMax = 50
 	// goodAfter is how long a revision must have served as the applied one to count as good.
 	goodAfter = (workload.MinReadyDefault + 2) * time.Second
 )
@@ -49,6 +51,7 @@ type judge struct {
 	struck    map[*service]uint64    // see noteFailure
 	firstHost map[*service]*sim.Node // that has made a decision about the service
 	lastHost  map[*service]*sim.Node // that has started an update of it
+	starts    map[*service]int
 }
 
 // record is what the judge has seen of a service since it first served.
@@ -107,6 +110,7 @@ func (c Case) setUp(trace func(string)) (*judge, error) {
 	j := &judge{cluster: cluster, records: map[*service]*record{}, struck: map[*service]uint64{}}
 	j.firstHost = map[*service]*sim.Node{}
 	j.lastHost = map[*service]*sim.Node{}
+	j.starts = map[*service]int{}
 	j.watch()
 	if err := j.deploy(c.Events); err != nil {
 		return nil, err
@@ -212,6 +216,13 @@ func (j *judge) noteDecision(_ *sim.World, n *sim.Node, key string, _ schema.End
 
 	if j.couldServe(s) {
 		j.expectActivity(0)
+	}
+
+	if step.Action == decide.Start {
+		j.starts[s]++
+	}
+	if j.starts[s] > startsMax {
+		return fmt.Errorf("%s has been started %d times", s.name, j.starts[s])
 	}
 	return nil
 }
