@@ -67,8 +67,24 @@ func processesOf(cells []*cluster.Cell) (pids []int) {
 }
 
 // usageByProgram sums the scheduler's statistics over all threads of the processes.
-func usageByProgram(pids []int) map[string]programUsage {
+func usageByProgram(pids []int) map[string]programUsage { return usageSince(nil, pids) }
+
+// usageSince is like usageByProgram, but subtracts an earlier result of usageByThread. Threads that have exited do not count.
+func usageSince(before map[thread]programUsage, pids []int) map[string]programUsage {
 	usage := map[string]programUsage{}
+	for thread, now := range usageByThread(pids) {
+		sum := usage[thread.program]
+		sum.cpu += now.cpu - before[thread].cpu
+		sum.wakeups += now.wakeups - before[thread].wakeups
+		usage[thread.program] = sum
+	}
+	return usage
+}
+
+type thread struct{ program, path string }
+
+func usageByThread(pids []int) map[thread]programUsage {
+	usage := map[thread]programUsage{}
 	for _, pid := range pids {
 		binary, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
 		program := filepath.Base(binary)
@@ -85,8 +101,7 @@ func usageByProgram(pids []int) map[string]programUsage {
 			_, count, _ := strings.Cut(string(text), "\nvoluntary_ctxt_switches:")
 			fmt.Sscan(count, &wakeups)
 
-			sum := usage[program]
-			usage[program] = programUsage{cpu: sum.cpu + running, wakeups: sum.wakeups + wakeups}
+			usage[thread{program, path}] = programUsage{cpu: running, wakeups: wakeups}
 		}
 	}
 

@@ -42,8 +42,10 @@ type journalSite struct {
 	acknowledged []string
 }
 
-func startJournalSite(t *testing.T) *journalSite {
-	options := cluster.Options{Cells: 3, Named: true, Helpers: []string{"edged"}}
+func startJournalSite(t *testing.T) *journalSite { return startJournalHosts(t, 3) }
+
+func startJournalHosts(t *testing.T, hosts int) *journalSite {
+	options := cluster.Options{Cells: hosts, Named: true, Helpers: []string{"edged"}}
 	options.AllowSyncVolumes()
 	options.HelperPolicies["edged"] = "listen http :80\n"
 

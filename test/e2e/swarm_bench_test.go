@@ -207,25 +207,33 @@ func (o orchestrator) daemonMemory(field string) (megabytes float64) {
 	// These are the containers, and the processes with which the test keeps a host.
 	ignored := []string{"busybox", "dash", filepath.Base(os.Args[0])}
 
-	byProgram := map[string]int{}
+	var pids []int
 	for _, cell := range o.Cells {
-		for _, pid := range o.processes(cell) {
-			binary, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
-			program := filepath.Base(binary)
-			if err != nil || slices.Contains(ignored, program) {
-				continue
-			}
+		pids = append(pids, o.processes(cell)...)
+	}
 
-			var kibibytes int
-			text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid)) // a process that has exited counts as zero
-			_, value, _ := strings.Cut(string(text), "\n"+field+":")
-			fmt.Sscan(value, &kibibytes)
-
-			byProgram[program] += kibibytes
+	byProgram := memoryByProgram(pids, field)
+	for program, kibibytes := range byProgram {
+		if !slices.Contains(ignored, program) {
 			megabytes += float64(kibibytes) * 1024 / 1e6
 		}
 	}
 
 	o.t.Logf("%s of all hosts in KiB: %v", field, byProgram)
 	return megabytes / float64(len(o.Cells))
+}
+
+// memoryByProgram sums a field of smaps_rollup, in KiB. A process that has exited counts as zero.
+func memoryByProgram(pids []int, field string) map[string]int {
+	byProgram := map[string]int{}
+	for _, pid := range pids {
+		binary, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
+		_, value, _ := strings.Cut(string(text), "\n"+field+":")
+
+		var kibibytes int
+		fmt.Sscan(value, &kibibytes)
+		byProgram[filepath.Base(binary)] += kibibytes
+	}
+	return byProgram
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -41,6 +42,14 @@ func rentedHosts(count int) func(*cluster.Options) {
 	}
 }
 
+// oneRentedHost also gives the workloads without a volume such a disk.
+func oneRentedHost(options *cluster.Options) {
+	options.Cells = 1
+	options.Prepare = func(c *cluster.Cluster) error {
+		return errors.Join(c.Cells[0].MountSlowDisk("blockd", rentedDisk), c.Cells[0].MountSlowDisk("runnerd", rentedDisk))
+	}
+}
+
 func twoHostsWithFastDisks(options *cluster.Options) {
 	options.Cells = 2
 	options.Prepare = limitLinks
@@ -63,7 +72,7 @@ func (b *bench) traffic(work func()) (written, sent float64) {
 	return written - writtenBefore, sent - sentBefore
 }
 
-// syncOnRentedHosts compares a volume with a plain directory on its owner's disk. A ratio of 1 means the same speed.
+// syncOnRentedHosts compares a volume with a directory in the journalled ext4 of its owner's disk. A ratio of 1 means the same speed.
 func (b *bench) syncOnRentedHosts() {
 	volume := b.syncData()
 	plain := filepath.Join(b.owner.Directory, "blockd/plain")
@@ -81,6 +90,24 @@ func (b *bench) syncOnRentedHosts() {
 			b.results.add(name+"_vs_plain_ratio", onDisk/onVolume)
 			b.results.add(name+"_disk_bytes_ratio", written/plainBytes)
 			b.results.add(name+"_link_bytes_ratio", sent/plainBytes)
+		}
+	}
+}
+
+// syncPgbenchOnOneHost compares PostgreSQL in a volume with PostgreSQL in a plain directory on the same kind of disk.
+func (b *bench) syncPgbenchOnOneHost() {
+	b.apply("stateful plain { %s }", postgresProcess(5433, initDatabase, ""))
+	b.awaitPostgres(5433, "select 1")
+	b.startSyncPostgres("2gb", "")
+
+	volume, plain := client("pgbench", b.owner, 5432), client("pgbench", b.owner, 5433)
+	b.shell("%s -i -s 8 -q 2>/dev/null; %s -i -s 8 -q 2>/dev/null", volume, plain)
+	for _, clients := range []int{1, 8} {
+		rate := func(pgbench string) float64 {
+			return number(`tps = ([\d.]+)`, b.shell("%s -n -c %d -T %.0f", pgbench, clients, period.Seconds()))
+		}
+		for range *rounds {
+			b.results.add(fmt.Sprintf("hosts_1_pgbench_%d_vs_plain_ratio", clients), rate(volume)/rate(plain))
 		}
 	}
 }
