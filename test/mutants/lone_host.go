@@ -3,6 +3,18 @@ package main
 // loneHostMutants each break one rule that lets a host get by without peers.
 var loneHostMutants = []mutant{
 	{
+		name:  "lone-lease-outlasts-the-second-vote",
+		file:  "volumed/blockd/replica/members.go",
+		edits: []edit{{"case addsSecond && !r.mayAddSecondVoter():", "case false:"}},
+		suite: suite{"volumed/blockd/replica", "TestLongLeasesEndBefore"},
+	},
+	{
+		name:  "lone-lease-is-forgotten-in-a-restart",
+		file:  "volumed/blockd/replica/replica.go",
+		edits: []edit{{"r.inheritLongLease()", ""}},
+		suite: suite{"volumed/blockd/replica", "TestLongLeasesEndBefore"},
+	},
+	{
 		name:  "lone-start-needs-space",
 		file:  "meshd/daemon/storage/incarnation.go",
 		edits: []edit{{"w.overwrite(name, kindIncarnation", "w.replace(name, kindIncarnation"}},

@@ -64,6 +64,7 @@ type mount struct {
 
 	// changes counts the writes, and flushed those of them that are known to be durable.
 	changes, flushed uint64
+	announced        uint64 // the changes when the holder was last sent an order
 }
 
 // serveHolder serves the holder of a volume or a view until its connection closes. It owns the two descriptors.
@@ -103,7 +104,8 @@ func refuse(conn holder.Conn, reason error) {
 }
 
 func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
-	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: report, isInherited: report.Reconnected && report.Mounted}
+	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: report}
+	m.isInherited = report.Reconnected && report.Mounted && !report.KeptRunning
 	m.stage = memory[fuse.MemorySize:][:replica.StageSize(logSize)]
 	if !m.begin() {
 		return
@@ -170,6 +172,11 @@ func (m *mount) end() {
 }
 
 func (m *mount) reported(report holder.Report) {
+	if report.IsQuery {
+		m.repeatOrder()
+		return
+	}
+
 	m.report = report
 	m.volume.mounts.successor = 0
 	if report.Released {
@@ -185,28 +192,49 @@ func (m *mount) reported(report holder.Report) {
 }
 
 // extendLease repeats the last order with a later lease, if the device still works.
-func (m *mount) extendLease(lease time.Duration) {
+func (m *mount) extendLease() {
 	if m.aborted || m.device.Ready() != nil {
 		return
 	}
 
 	order := m.order
-	order.Lease = int64(lease)
+	setLeases(&order, m.volume.replica)
 	m.send(order)
 }
 
+func setLeases(order *holder.Order, r *replica.Replica) {
+	order.Lease, order.ShortLease = int64(r.Lease()), 0
+	if r.LongLease() > r.Lease() {
+		order.Lease, order.ShortLease = int64(r.LongLease()), int64(r.Lease())
+	}
+}
+
 func (m *mount) send(order holder.Order) {
+	// Under a long lease, the holder rests until something is written.
+	if m.changes == m.announced && order.ShortLease != 0 && m.order.ShortLease > int64(now()) {
+		m.order.ShortLease = order.ShortLease
+	}
+
 	// Each renewal of the lease repeats the order, in case a stopped holder has missed it.
 	if order == m.order && order.Lease > int64(now()) {
 		return
 	}
 
 	m.order = order
+	m.repeatOrder()
+}
+
+func (m *mount) repeatOrder() {
+	if m.order == (holder.Order{}) {
+		return // a new process has decided nothing yet
+	}
+
+	m.announced = m.changes
 	select {
 	case <-m.orders:
 	default:
 	}
-	m.orders <- order
+	m.orders <- m.order
 }
 
 func (v *volume) abortMount() {
@@ -268,7 +296,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	m.closing = want != nil && !want.Mount
 	order := holder.Order{Goal: holder.Wait, Size: status.State.Size, WriteBack: !want.GetNoWriteBack()}
 	if m.device.Ready() == nil {
-		order.Lease = int64(status.Lease)
+		setLeases(&order, v.replica)
 		order.Room = v.holderRoom()
 		order.Discard = nextDiscard(status.LostExtents)
 		if m.driveHistory(&status.State) {

@@ -165,7 +165,7 @@ func (v *volume) watchLease(isDiskFailing bool) {
 		p.last = &blockpb.Pause{Number: p.last.Number, Cause: p.last.Cause, Milliseconds: length}
 	}
 	p.isOpen = false
-	p.leased = lease
+	p.leased = max(p.leased, lease) // a short lease does not end a long one
 }
 
 func (p *pauses) begin(cause blockpb.PauseCause) {

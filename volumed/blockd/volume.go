@@ -129,7 +129,7 @@ func (v *volume) handleLocked(event func()) {
 		signal(v.wake)
 	}
 	if r.Lease() != lease && v.mount != nil {
-		v.mount.extendLease(r.Lease())
+		v.mount.extendLease()
 		v.watchLease(false)
 	}
 }

@@ -42,6 +42,8 @@ type Report struct {
 	// IsView is set by the holder of a view. Snapshot is the one to show, or 0 for the present data.
 	IsView   bool
 	Snapshot uint64
+	// IsQuery asks blockd to send its order again. The other fields are then empty.
+	IsQuery bool
 
 	Mount       uint64 // random; identifies the mount
 	Formatted   bool   // this holder has created a file system and flushed it
@@ -51,6 +53,7 @@ type Report struct {
 	Released    bool  // mountd is stopping, and has told the holder to unmount
 	EndedUnused bool  // the file system is unmounted for good, and neither a workload nor a Request could write files to it
 	Reconnected bool  // an earlier blockd has served this mount
+	KeptRunning bool  // a long lease from that blockd has lasted until the reconnection
 	Size        int64 // the size of device that the file system has been fitted to, in bytes
 	Used        int64
 	Available   int64
@@ -81,6 +84,9 @@ type Order struct {
 	Size  int64 // of the device, in bytes
 	Lease int64 // CLOCK_BOOTTIME nanoseconds until which workloads may run
 	Room  Room  // valid with the goal Mount
+	// ShortLease is 0, unless Lease is the long one of a volume without other replicas. It is then the time until which the
+	// device counts as working. While nothing is written, blockd sends a later one only in answer to Report.IsQuery.
+	ShortLease int64
 	// WriteBack asks the holder to flush the file system every few seconds.
 	WriteBack bool
 	// Discard asks the holder to discard the free blocks in a part of the device, unless it is empty.

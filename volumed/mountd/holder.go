@@ -37,6 +37,9 @@ const (
 	// releaseTimeout is how long a holder that was asked to exit waits for the workloads and for a clean unmount.
 	releaseTimeout = 30 * time.Second
 	growRetry      = 10 * time.Second
+	// A holder measures its file system every pollInterval, until nothing has changed for restAfter.
+	pollInterval = time.Second
+	restAfter    = 10 * time.Second
 )
 
 // keeper is the state of a holder.
@@ -51,6 +54,10 @@ type keeper struct {
 	loop      string // the device that is mounted
 
 	errorCount, writtenKiB counter // of the mounted file system
+
+	written    uint64    // the last value of writtenKiB
+	active     time.Time // when that or the report last changed, or the device did not work
+	isQuerying bool      // blockd has yet to answer a query
 
 	lease    time.Time // when the lease expires, or else when the holder started
 	closing  bool
@@ -192,8 +199,9 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		before := k.report
 		var err error
 		select {
-		case <-time.After(time.Second):
+		case <-time.After(k.untilPoll()):
 		case k.conn = <-connections:
+			k.report.KeptRunning = k.order.ShortLease != 0 && k.order.Lease > fence.Now()
 			k.send(k.fuse.device, k.fuse.memory)
 			k.report.Reconnected = true
 		case k.order = <-orders:
@@ -210,6 +218,8 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		case <-k.access.abandoned:
 			err = errUnmounted
 		case <-k.users.changed:
+		case <-k.users.queries:
+			k.query()
 		}
 
 		if err == nil {
@@ -220,15 +230,34 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		}
 
 		k.measure() // a new mount gets its limit before it gets users
-		k.users.update(k.order.Lease, k.report.Mounted && !k.closing)
+		k.users.update(k.order, k.report.Mounted && !k.closing)
 		k.report.Reserved = k.users.isReserved()
 		k.writeBack.set(k.directory, k.order.WriteBack && k.report.Mounted && !k.closing)
 		k.startStep()
 		k.publish()
 		if k.report != before {
+			k.active = time.Now()
 			k.send()
 		}
 	}
+}
+
+// untilPoll returns how long the holder may wait for an event. It rests only while nothing is written. blockd ends the rest with an
+// order when the device gets a write.
+func (k *keeper) untilPoll() time.Duration {
+	isServing := k.report.Mounted && !k.closing && k.conn.UnixConn != nil && time.Now().Before(k.lease)
+	if !isServing || k.isQuerying || time.Since(k.active) < restAfter {
+		return pollInterval
+	}
+	return time.Until(k.lease) + pollInterval
+}
+
+// query asks blockd for an order. One unanswered query is enough, and more would fill the socket of a stopped blockd.
+func (k *keeper) query() {
+	if !k.isQuerying && k.conn.UnixConn != nil {
+		_ = k.conn.Send(holder.Report{IsQuery: true}) // the next connection gets an order anyway
+	}
+	k.isQuerying = true
 }
 
 func (k *keeper) send(descriptors ...int) {
@@ -238,6 +267,11 @@ func (k *keeper) send(descriptors ...int) {
 }
 
 func (k *keeper) obey() {
+	k.isQuerying = false
+	if cmp.Or(k.order.ShortLease, k.order.Lease) <= fence.Now() {
+		k.active = time.Now()
+	}
+
 	// The bound keeps a compromised blockd from stalling the host for ever with one order.
 	if remaining := min(time.Duration(k.order.Lease-fence.Now()), unmountTimeout); remaining > 0 {
 		k.lease = time.Now().Add(remaining)
@@ -277,6 +311,12 @@ func (k *keeper) measure() {
 	}
 	if k.hasErrors(&fs) {
 		k.noteErrors()
+	}
+
+	written, err := k.writtenKiB.read(ext4Setting(k.loop, "session_write_kbytes"))
+	if err != nil || written != k.written {
+		k.written = written
+		k.active = time.Now()
 	}
 
 	if !k.isView() {

@@ -1,6 +1,7 @@
 package mountd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -12,14 +13,18 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/fence"
+	"colloid.net/volumed/holder"
 )
 
 // users tracks the workloads that use a mount, and passes the lease to their shims. See package fence.
 type users struct {
 	changed chan struct{} // signalled when a user disconnects or the reservation changes
+	queries chan struct{} // signalled when blockd should confirm that the device works
 
 	mutex    sync.Mutex
+	updated  sync.Cond // signalled by update, which runs at least every second during a query
 	order    fence.Order
+	working  int64 // the time until which the device counts as working
 	admit    bool
 	reserved bool // volumed has the volume, or waits for the workloads to stop
 	wasUsed  bool // the mount has had a user or a reservation
@@ -33,7 +38,10 @@ type user struct {
 }
 
 func newUsers(token uint64) *users {
-	return &users{changed: make(chan struct{}, 1), order: fence.Order{Token: token}, shims: map[fence.Conn]user{}}
+	u := &users{changed: make(chan struct{}, 1), queries: make(chan struct{}, 1),
+		order: fence.Order{Token: token}, shims: map[fence.Conn]user{}}
+	u.updated.L = &u.mutex
+	return u
 }
 
 func notify(c chan struct{}) {
@@ -44,13 +52,15 @@ func notify(c chan struct{}) {
 }
 
 // update extends the lease, and sets whether runnerd may prepare new instances.
-func (u *users) update(lease int64, admit bool) {
+func (u *users) update(order holder.Order, admit bool) {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
 
 	u.admit = admit
-	if lease > u.order.Lease {
-		u.order.Lease = lease
+	u.working = max(u.working, cmp.Or(order.ShortLease, order.Lease))
+	u.updated.Broadcast()
+	if order.Lease > u.order.Lease {
+		u.order.Lease = order.Lease
 		for _, each := range u.shims {
 			notify(each.wake)
 		}
@@ -159,6 +169,23 @@ func (u *users) current() fence.Order {
 	return u.order
 }
 
+// queryTimeout is how long runnerd's admission waits for blockd. It is at least as long as a short lease.
+const queryTimeout = 2 * time.Second
+
+// awaitConfirmation asks blockd whether the device works, if only a long lease is left. runnerd takes a refusal for a pause,
+// in which failed health checks do not count. The caller holds the mutex.
+func (u *users) awaitConfirmation() {
+	isInDoubt := func() bool { return u.working <= fence.Now() && u.order.Lease > fence.Now() }
+	if !isInDoubt() {
+		return
+	}
+
+	notify(u.queries)
+	for began := time.Now(); isInDoubt() && time.Since(began) < queryTimeout; {
+		u.updated.Wait()
+	}
+}
+
 // add admits runnerd while the volume is open, and a shim if runnerd prepared its instance on this very mount.
 func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) bool {
 	u.mutex.Lock()
@@ -166,7 +193,8 @@ func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) b
 
 	admitted := attach.Token == u.order.Token
 	if attach.PID == 0 {
-		admitted = u.admit && !u.reserved && u.order.Lease > fence.Now()
+		u.awaitConfirmation()
+		admitted = u.admit && !u.reserved && u.working > fence.Now()
 	}
 	if admitted {
 		u.shims[conn] = user{attach.PID, wake}

@@ -136,6 +136,8 @@ func (r *Replica) planChange() (c change, ok bool) {
 	addsSecond := ok && voters == 1 && c.kind == pb.ConfChangeAddNode
 	removesSecond := ok && voters == 2 && r.isVoter(c.member.Replica)
 	switch {
+	case addsSecond && !r.mayAddSecondVoter():
+		return change{}, false
 	case (addsSecond || removesSecond) && state.Ticket.Replica != r.id:
 		// A lone voter could never commit again under a ticket that it cannot win.
 		return ticketChange(store.Ticket{Replica: r.id}), true

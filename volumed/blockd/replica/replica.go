@@ -92,6 +92,7 @@ type Replica struct {
 	promiseEnd time.Duration
 	campaigned time.Duration
 	lease      time.Duration
+	lone       loneState
 	ticked     time.Duration
 	handover   handoverRequest
 
@@ -163,6 +164,7 @@ func Open(config Config) (r *Replica, err error) {
 		if err == nil {
 			r.firstTerm = r.raft.BasicStatus().GetTerm()
 			r.promise(raft.None) // the previous process may have made a promise
+			r.inheritLongLease()
 		}
 
 		if err != nil {
@@ -233,7 +235,7 @@ func (r *Replica) process() error {
 		// A majority has answered the heartbeat of a ReadIndex request. Its context is the time at which
 		// Tick sent it.
 		for _, read := range ready.ReadStates {
-			r.lease = max(r.lease, time.Duration(binary.LittleEndian.Uint64(read.RequestCtx))+leaseTime)
+			r.extendLease(time.Duration(binary.LittleEndian.Uint64(read.RequestCtx)))
 		}
 
 		if !r.unsynced && !r.syncing { // the whole log is on disk, so the responses need no sync

@@ -190,6 +190,6 @@ func (rest *Rest) countPromises() {
 
 	slices.Sort(times)
 	if newest := times[(len(times)-1)/2]; newest != 0 {
-		r.lease = max(r.lease, newest+leaseTime)
+		r.extendLease(newest)
 	}
 }

@@ -101,6 +101,9 @@ type cell struct {
 	reverted    bool // the disk has gone back in time, so the replica may find itself damaged
 	rotten      bool // the disk has changed data
 
+	longLease      time.Duration // the end of the last one
+	longLeaseIndex uint64        // the last applied entry when it was given
+
 	linkRate int           // bytes per second that the cell can receive, in order; 0 for no limit
 	linkFree time.Duration // when the link has delivered all that was sent
 }
@@ -180,6 +183,7 @@ func (c *cell) later(delay time.Duration, f func()) {
 			f()
 			c.disk.isLocked = false
 			c.checkProcess()
+			c.checkLongLeases()
 		}
 	})
 }
@@ -274,6 +278,7 @@ func (c *cell) stop(powerCut bool) {
 	if powerCut {
 		c.counts["power cuts"]++
 		c.counts["lost sectors"] += c.disk.cutPower(c.random)
+		c.longLease = 0
 		c.mount = nil
 	}
 
