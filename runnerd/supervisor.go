@@ -10,6 +10,7 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/internal/background"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/idle"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -182,14 +183,13 @@ func (s *Supervisor) closeResources() {
 func (s *Supervisor) loop() {
 	defer close(s.stopped)
 
-	tick := time.NewTicker(s.options.Timing.PolicyCheck)
-	defer tick.Stop()
-
+	tick := idle.Next(s.options.Timing.PolicyCheck)
 	for {
 		select {
 		case call := <-s.calls:
 			call()
-		case <-tick.C:
+		case <-tick:
+			tick = idle.Next(s.options.Timing.PolicyCheck)
 			s.checkPolicy()
 			if s.resources.check(&s.policy.Containers) {
 				// A device or an address may have appeared, so meshd should ask again.

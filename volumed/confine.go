@@ -12,6 +12,7 @@ import (
 	"github.com/landlock-lsm/go-landlock/landlock"
 	llsyscall "github.com/landlock-lsm/go-landlock/landlock/syscall"
 
+	"colloid.net/internal/idle"
 	"colloid.net/volumed/volume"
 )
 
@@ -51,7 +52,7 @@ func UntilReplaced(parent context.Context, policy string) context.Context {
 		defer cancel()
 
 		for ctx.Err() == nil {
-			time.Sleep(time.Second)
+			<-idle.Next(time.Second)
 			if present, err := os.Stat(policy); err == nil && isReplaced(original, present) {
 				slog.Info("restarting to read a new policy file", "path", policy)
 				return

@@ -338,7 +338,7 @@ func (d *daemon) report() []byte {
 	report := api.EdgeReport{Edge: d.edge, CA: d.certs.CA(), Routes: map[string]api.RouteReport{}}
 	report.Tunnels = d.file.Policy().TrustedWorkloads
 
-	isSampling := time.Since(d.sampled) >= api.WatchHeartbeat
+	isSampling := time.Since(d.sampled) >= api.WatchHeartbeat*9/10 // the previous heartbeat may have been late
 	if isSampling {
 		d.held, d.sampled = map[string]int{}, time.Now()
 	}

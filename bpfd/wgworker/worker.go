@@ -21,6 +21,7 @@ import (
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/tun"
 
+	"colloid.net/internal/idle"
 	"colloid.net/ipc/unixsock"
 )
 
@@ -59,7 +60,7 @@ func Start(tun, udp, control *os.File) error {
 		runtime.LockOSThread() // never unlocked, so the changed thread is not reused
 		err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
 		if err == nil {
-			err = command.Start()
+			idle.WithNormalTimers(func() { err = command.Start() }) // packets wait for the worker
 		}
 		started <- err
 		if err == nil && command.Wait() != nil {

@@ -7,9 +7,11 @@ import (
 
 	"colloid.net/addons/backup"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/idle"
 )
 
 func main() {
+	idle.RelaxTimers()
 	helper.Main("backup", helper.Client, nil, backup.CheckPolicy, func(ctx context.Context, p *helper.Process) error {
 		backup.Run(ctx, p.Socket, p.Policy)
 		return nil

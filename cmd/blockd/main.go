@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -42,19 +41,15 @@ func main() {
 	})
 }
 
-// configureThreads applies the settings that belong to a thread. They reach all threads only through exec, so it starts the
-// program again if it has changed any. The new process finds nothing left to change.
+// configureThreads applies becomeFlusher, whose changes reach all threads only through exec. The new process finds nothing
+// left to change.
 func configureThreads() error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
-	hasNewSlack := relaxTimers()
 	isNewFlusher, err := becomeFlusher()
-	if err != nil {
+	if err != nil || !isNewFlusher {
 		return err
-	}
-	if !hasNewSlack && !isNewFlusher {
-		return nil
 	}
 
 	path, err := os.Executable() // the process keeps its name, which it would lose with /proc/self/exe
@@ -63,25 +58,6 @@ func configureThreads() error {
 	}
 
 	return fmt.Errorf("start %s again: %w", path, unix.Exec(path, os.Args, os.Environ()))
-}
-
-// timerSlack is how late the kernel may end a sleep. With the default of 50 µs, the Go runtime's monitor thread wakes so often
-// that it causes about half of the context switches of a busy volume. No commit waits for a timer.
-const timerSlack = time.Millisecond
-
-// relaxTimers sets the thread's timer slack. If that fails, blockd only takes more CPU time.
-func relaxTimers() (hasChanged bool) {
-	isRelaxed := func() bool {
-		slack, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
-		return err == nil && time.Duration(slack) >= timerSlack
-	}
-	if isRelaxed() {
-		return false
-	}
-
-	// For a real-time thread, the call succeeds without any effect.
-	err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(timerSlack), 0, 0, 0)
-	return err == nil && isRelaxed()
 }
 
 // becomeFlusher tells the kernel that the thread is part of the I/O path, so that reclaiming memory for it never waits for the

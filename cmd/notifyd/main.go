@@ -7,9 +7,11 @@ import (
 
 	"colloid.net/addons/notifyd"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/idle"
 )
 
 func main() {
+	idle.RelaxTimers()
 	helper.Main("notifyd", helper.Client, nil, notifyd.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
 		notifyd.Run(ctx, p.Socket, p.Policy)
 		return nil

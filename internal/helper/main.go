@@ -35,6 +35,7 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/internal/background"
 	"colloid.net/internal/debugsock"
+	"colloid.net/internal/idle"
 	"colloid.net/internal/machineid"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/service"
@@ -208,6 +209,10 @@ func checkPolicy[P any](path string, parse policyfile.Parser[P]) int {
 func (p *Process) run(kind Kind, run func(context.Context, *Process) error) error {
 	if kind == Commanded && (p.launcherFD < 0) == (p.listenFD < 0) {
 		return fmt.Errorf("%w: need exactly one of --launcher-fd and --listen-fd", ErrMisconfigured)
+	}
+
+	if kind != Client { // visitors wait for edged, and commands for controld
+		idle.RelaxTimers()
 	}
 
 	if err := p.Open(); err != nil {

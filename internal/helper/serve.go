@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/idle"
 	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
 )
@@ -74,12 +75,9 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 		}
 	}()
 
-	ticker := time.NewTicker(tickInterval)
-	defer ticker.Stop()
-
 	for {
 		select {
-		case <-ticker.C:
+		case <-idle.Next(tickInterval):
 			p.Do(func() { p.Repair(); h.Tick() })
 		case <-p.restart:
 			time.AfterFunc(service.RestartTimeout, cancel)

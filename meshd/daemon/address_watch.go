@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/internal/idle"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
 	"golang.org/x/sys/unix"
@@ -21,9 +22,6 @@ const addressRetryMax = time.Minute
 // watchAddresses polls the host's addresses until the daemon stops. It lists the interfaces only when the cheaper
 // address dump has changed.
 func (d *Daemon) watchAddresses() {
-	ticker := time.NewTicker(addressInterval)
-	defer ticker.Stop()
-
 	var watch addressWatch
 	for {
 		if list, err := kernelAddresses(); err == nil {
@@ -36,7 +34,7 @@ func (d *Daemon) watchAddresses() {
 		select {
 		case <-d.stopped:
 			return
-		case <-ticker.C:
+		case <-idle.Next(addressInterval):
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/internal/idle"
 	"colloid.net/internal/safepath"
 	"colloid.net/meshd/report/events"
 )
@@ -52,7 +53,7 @@ func (f *eventFile) open(path string) (saved events.Saved) {
 
 // run saves new events until ctx is cancelled.
 func (f *eventFile) run(ctx context.Context, d *Daemon) {
-	for ; ctx.Err() == nil; time.Sleep(eventSaveInterval) {
+	for ; ctx.Err() == nil; <-idle.Next(eventSaveInterval) {
 		f.save(func(after uint64) []events.Entry {
 			result := make(chan []events.Entry, 1)
 			d.inbox.post(func() { result <- d.assembly.Events.Since(after) })

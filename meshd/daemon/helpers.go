@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/idle"
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/controller"
@@ -92,14 +93,11 @@ func (d *Daemon) connect(name string, connection *net.UnixConn) {
 
 // watchHelpers sends heartbeats until the daemon stops.
 func (d *Daemon) watchHelpers() {
-	ticker := time.NewTicker(helperlink.HeartbeatInterval)
-	defer ticker.Stop()
-
 	for {
 		select {
 		case <-d.stopped:
 			return
-		case <-ticker.C:
+		case <-idle.Next(helperlink.HeartbeatInterval):
 			for _, link := range d.links {
 				d.inbox.post(link.Heartbeat)
 			}

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"colloid.net/internal/idle"
 	"colloid.net/meshd/cell"
 	"golang.org/x/sys/unix"
 )
@@ -16,9 +17,6 @@ const loadInterval = 5 * time.Second
 // sampleLoad reports host load to the cell until the daemon stops. Unreadable values count as zero, since they are only
 // displayed.
 func (d *Daemon) sampleLoad() {
-	ticker := time.NewTicker(loadInterval)
-	defer ticker.Stop()
-
 	var before cpuTime
 	for round := 0; ; round++ {
 		if round%linkRounds == 1 {
@@ -35,7 +33,7 @@ func (d *Daemon) sampleLoad() {
 		select {
 		case <-d.stopped:
 			return
-		case <-ticker.C:
+		case <-idle.Next(loadInterval):
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/internal/control/ledger"
 	"colloid.net/internal/control/protocol"
+	"colloid.net/internal/idle"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"colloid.net/meshd/cell"
@@ -44,7 +45,7 @@ func (o *outboxDriver) open(d *Daemon, seed [32]byte) (saved observer.Outbox) {
 func (o *outboxDriver) run(ctx context.Context) {
 	var saved [2]uint64
 	delivering := make(chan struct{}, 1)
-	for d := o.daemon; ctx.Err() == nil; time.Sleep(time.Second) {
+	for d := o.daemon; ctx.Err() == nil; <-idle.Next(time.Second) {
 		var outbox observer.Outbox
 		var members []trust.Operator
 		if !d.Inspect(func(c *cell.Cell) {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"colloid.net/internal/idle"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/policyfile/applied"
 	"colloid.net/internal/trust"
@@ -36,7 +37,7 @@ func (t *trustFiles) open(d *Daemon) authority.Config {
 // watch applies changes of the pin and saves the trust store until the daemon stops. The store is durable first, so a
 // crash loses nothing that cannot be verified again.
 func (t *trustFiles) watch() {
-	for d := t.daemon; ; time.Sleep(time.Second) {
+	for d := t.daemon; ; <-idle.Next(time.Second) {
 		root, err := t.files.Pin()
 		cluster, revision := applied.Revision(filepath.Dir(d.options.Directory))
 

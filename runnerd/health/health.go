@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/idle"
 	"colloid.net/internal/workload"
 )
 
@@ -152,7 +153,7 @@ func (c *Check) Run(ctx context.Context) {
 
 		pause := interval
 		if isRoutine && err == nil { // runnerd then wakes once for all instances
-			pause -= time.Since(epoch) % interval
+			pause = idle.Until(interval)
 		}
 		if !ready {
 			pause = min(interval, c.pauseUntilReady(time.Since(began)))
@@ -162,9 +163,6 @@ func (c *Check) Run(ctx context.Context) {
 		}
 	}
 }
-
-// epoch is the instant from which all checks count their intervals.
-var epoch = time.Now()
 
 // probeUnpaused returns the result of the first probe that does not fail because of a pause. Asking for a pause costs more than a routine
 // probe, which a pause does not hold up, so such a probe comes first.

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/idle"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/sandbox"
 )
@@ -166,13 +167,16 @@ func UseProgram(path string) error {
 
 // forkSelf starts this binary again with files as descriptors 0, 1, 2, ... The path refers to the open binary, even
 // after an upgrade has replaced the file.
-func forkSelf(argument string, files []uintptr, attributes *syscall.SysProcAttr, variables ...string) (int, error) {
-	return syscall.ForkExec(program, []string{"runnerd", argument}, &syscall.ProcAttr{
-		Dir:   "/",
-		Env:   append(variables, lean...),
-		Files: files,
-		Sys:   attributes,
+func forkSelf(argument string, files []uintptr, attributes *syscall.SysProcAttr, variables ...string) (pid int, err error) {
+	idle.WithNormalTimers(func() { // workloads inherit the setting
+		pid, err = syscall.ForkExec(program, []string{"runnerd", argument}, &syscall.ProcAttr{
+			Dir:   "/",
+			Env:   append(variables, lean...),
+			Files: files,
+			Sys:   attributes,
+		})
 	})
+	return pid, err
 }
 
 // closeOnExec marks all descriptors from 3 up as close-on-exec.

@@ -26,8 +26,8 @@ func TestALoneHostServesWhileBlockdIsStopped(t *testing.T) {
 	s := startJournalHosts(t, 1)
 	host := s.Cells[0]
 	s.run(host, 0, "apply", "--wait", "-f", s.file(fmt.Sprintf(`stateful site {
-		image %s; args sh -c "echo ok >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"; replication sync; volume data /data size=64mb
-		health exec sh -c "date >/data/check && sync /data/check && test ! -e /tmp/broken" interval=500ms timeout=2s
+		image %s; args sh -c "cat /proc/self/timerslack_ns >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"; replication sync; volume data /data size=64mb
+		health exec sh -c "date >/data/check && sync /data/check && test ! -e /data/broken" interval=500ms timeout=2s
 		update min_ready=1s; ingress site.test port=8080 tls=none }`, s.in("idle:1"))))
 	isReady := func(status *api.Status) bool { return status.Workloads[0].Serving == 1 }
 	time.Sleep(untilLongLease)
@@ -41,19 +41,25 @@ func TestALoneHostServesWhileBlockdIsStopped(t *testing.T) {
 
 	client := s.edgeClient(host.Address.String(), nil)
 	for began := time.Now(); time.Since(began) < 15*time.Second; time.Sleep(500 * time.Millisecond) {
-		_, err := fetchPage(client, "http://site.test/")
+		slack, err := fetchPage(client, "http://site.test/")
 		s.check(err)
+		if slack != "50000\n" {
+			t.Fatalf("the workload has a timer slack of %q ns", slack)
+		}
 
 		status, err := host.Status(t.Context())
 		s.check(err)
-		if !isReady(status) {
+
+		// Once meshd misses blockd, it reports that the volume is unavailable.
+		if !isReady(status) && status.Workloads[0].State != api.WorkloadPaused {
 			t.Fatalf("the service counts as failed after %v: %+v", time.Since(began), status.Workloads)
 		}
 	}
 
 	// A check that fails while blockd answers does count.
 	signal(unix.SIGCONT)
-	s.run(host, 0, "exec", "site", "--", "touch", "/tmp/broken")
+	s.await(host, "the volume", isReady)
+	s.check(shellIn(host.Directory, "touch mountd/groups/site-0/live/data/broken"))
 	s.await(host, "the failure", func(status *api.Status) bool { return !isReady(status) })
 }
 

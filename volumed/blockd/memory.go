@@ -7,9 +7,10 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"sync"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/idle"
 )
 
 // buffers holds the memory for messages to and from other hosts. A burst of writes makes a buffer grow to megabytes. If
@@ -35,7 +36,7 @@ func returnMemory(ctx context.Context) {
 	var previous, returned uint64 // the bytes ever allocated, at the last turn and at the last return
 	for {
 		select {
-		case <-time.After(restInterval - now()%restInterval):
+		case <-idle.Next(restInterval):
 		case <-ctx.Done():
 			return
 		}

@@ -3,6 +3,7 @@ package blockd
 import (
 	"time"
 
+	"colloid.net/internal/idle"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/volumed/blockd/replica"
 )
@@ -61,7 +62,7 @@ func (d *Daemon) beat() {
 		}
 
 		d.sendHeartbeats(d.allVolumes())
-		timer.Reset(replica.IdleTickInterval - now()%replica.IdleTickInterval)
+		timer.Reset(idle.Until(replica.IdleTickInterval))
 	}
 }
 

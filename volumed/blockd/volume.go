@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/idle"
 	"colloid.net/internal/ratelog"
 	"colloid.net/internal/safepath"
 	"colloid.net/ipc/blockpb"
@@ -166,7 +167,7 @@ func (v *volume) run() {
 			v.isResting.Store(tick && v.mayRest())
 		})
 		if v.isResting.Load() {
-			timer.Reset(restInterval - now()%restInterval)
+			timer.Reset(idle.Until(restInterval))
 		} else if tick {
 			timer.Reset(v.untilTick())
 		}

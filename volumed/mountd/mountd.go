@@ -19,7 +19,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -29,6 +28,7 @@ import (
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/idle"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/ratelog"
@@ -89,7 +89,7 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 	go follow(ctx, d.blockd(), connections, orders)
 	var conn holder.Conn
 
-	for ticks := time.Tick(time.Second); ; {
+	for ticks := idle.Next(time.Second); ; {
 		if holders := d.sweep(); len(holders) == 0 && !d.file.Policy().Allow && d.file.Err() == nil {
 			return nil
 		}
@@ -99,6 +99,7 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 		case order := <-orders:
 			d.start(ctx, order.Group)
 		case <-ticks:
+			ticks = idle.Next(time.Second)
 			p.Repair()
 			d.refreshPolicy()
 		case <-release:
@@ -246,7 +247,7 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 	command := self("hold", directory, d.blockd())
 	command.Stderr = output
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if err := startRelaxed(command); err != nil {
+	if err := command.Start(); err != nil {
 		return err
 	}
 
@@ -257,19 +258,6 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 	}()
 
 	return nil
-}
-
-// startRelaxed starts a command whose sleeps may end a millisecond late. With the default of 50 µs, the Go runtime's monitor thread
-// wakes many times for each event of a holder.
-func startRelaxed(command *exec.Cmd) error {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-
-	// A child inherits the setting of the thread. The thread keeps it too, since mountd has no use for precise timers either.
-	if err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0); err != nil {
-		ratelog.Warn("cannot relax the timers of a holder, so it takes more CPU time", "error", err)
-	}
-	return command.Start()
 }
 
 // self returns a command that runs this version of the program, even if an upgrade has replaced its file.

@@ -9,6 +9,8 @@ import (
 	"os"
 	"syscall"
 	"time"
+
+	"colloid.net/internal/idle"
 )
 
 // A socket whose file is deleted keeps listening but is unreachable, so the server polls the file and recreates it when
@@ -73,15 +75,12 @@ const socketPathMax = 107
 
 // watch recreates the socket whenever its file is deleted or replaced.
 func (s *Server) watch() {
-	ticker := time.NewTicker(s.options.watchInterval)
-	defer ticker.Stop()
-
 	said := ""
 	for {
 		select {
 		case <-s.context.Done():
 			return
-		case <-ticker.C:
+		case <-idle.Next(s.options.watchInterval):
 		}
 
 		s.mutex.Lock()

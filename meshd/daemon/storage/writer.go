@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"colloid.net/internal/idle"
 )
 
 // writer changes the files. It is not safe for concurrent use.
@@ -48,13 +50,10 @@ func (d *Directory) write() {
 	defer close(d.done)
 
 	var synced time.Time
-	watch := time.NewTicker(d.options.WatchInterval)
-	defer watch.Stop()
-
 	for {
 		select {
 		case <-d.wake:
-		case <-watch.C:
+		case <-idle.Next(d.options.WatchInterval):
 		}
 
 		if wait := d.options.Window - time.Since(synced); wait > 0 {

@@ -77,7 +77,10 @@ func (c *Controller) watch(payload []byte, reply func(controller.Response)) {
 	case binary.BigEndian.Uint64(payload) != c.index:
 		reply(c.response())
 	default:
-		c.waiters = append(c.waiters, waiter{c.host.Now().Add(api.WatchHeartbeat), reply})
+		// The daemon's polls wake it at each multiple of the interval anyway.
+		const interval = clock.Instant(api.WatchHeartbeat)
+		now := c.host.Now()
+		c.waiters = append(c.waiters, waiter{now - now%interval + interval, reply})
 	}
 }
 
