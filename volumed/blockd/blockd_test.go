@@ -12,6 +12,9 @@ import (
 )
 
 func TestTheHoldersMemoryFitsTheRequestsAndTheStage(t *testing.T) {
+	if fuse.SpareSize != holder.SpareSize {
+		t.Errorf("the spare slots take %d bytes, but a holder leaves %d unlocked", fuse.SpareSize, holder.SpareSize)
+	}
 	if needed := fuse.MemorySize + replica.StageSize(logSize); needed > holder.MemorySize {
 		t.Fatalf("a mount needs %d bytes, but a holder provides %d", needed, holder.MemorySize)
 	}

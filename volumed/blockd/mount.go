@@ -73,7 +73,7 @@ func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, mem
 	connection := os.NewFile(uintptr(fuseFD), "fuse")
 	defer connection.Close()
 
-	memory, err := unix.Mmap(memoryFD, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
+	memory, err := unix.Mmap(memoryFD, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	unix.Close(memoryFD)
 	if err != nil {
 		slog.Error("cannot map the memory of a mount", "volume", report.Group, "error", err)
@@ -82,7 +82,7 @@ func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, mem
 	defer func() { _ = unix.Munmap(memory) }() // cannot fail for a whole mapping
 
 	// A page fault while this process is being killed would fail a request. The holder keeps the pages in memory too.
-	if err := unix.Mlock(memory); err != nil {
+	if err := unix.Mlock(memory[holder.SpareSize:]); err != nil {
 		slog.Debug("cannot lock the memory of a mount", "volume", report.Group, "error", err)
 	}
 

@@ -24,6 +24,9 @@ import (
 // MemorySize is the size of the memory in which a holder keeps a mount's requests and its newest writes for blockd.
 const MemorySize = 6 << 20
 
+// SpareSize is the size of the first part of that memory, which blockd locks only while it needs it. The rest is always locked.
+const SpareSize = 4752 << 10
+
 const (
 	socketName     = "holder.sock"
 	messageMax     = 4096

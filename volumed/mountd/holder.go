@@ -566,8 +566,8 @@ func mountDetached(kind string, attributes int, options ...string) (int, error) 
 	return mount, nil
 }
 
-// sharedMemory returns the memory for blockd. It stays locked for the life of this process, so that serving a request
-// never waits for swap.
+// sharedMemory returns the memory for blockd. All but its spare part stays locked for the life of this process, so that
+// serving a request never waits for swap.
 func sharedMemory() (int, error) {
 	fd, err := unix.MemfdCreate("volume", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -580,12 +580,12 @@ func sharedMemory() (int, error) {
 		return -1, fmt.Errorf("seal shared memory: %w", err)
 	}
 
-	memory, err := unix.Mmap(fd, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
+	memory, err := unix.Mmap(fd, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err == nil {
-		err = unix.Mlock(memory)
+		err = unix.Mlock(memory[holder.SpareSize:])
 	}
 	if err != nil {
-		return -1, fmt.Errorf("lock %d KiB of memory: %w; raise RLIMIT_MEMLOCK", holder.MemorySize>>10, err)
+		return -1, fmt.Errorf("lock %d KiB of memory: %w; raise RLIMIT_MEMLOCK", (holder.MemorySize-holder.SpareSize)>>10, err)
 	}
 
 	return fd, nil

@@ -262,7 +262,9 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 
 // self returns a command that runs this version of the program, even if an upgrade has replaced its file.
 func self(arguments ...string) *exec.Cmd {
-	return &exec.Cmd{Path: "/proc/self/exe", Args: append([]string{"mountd"}, arguments...), Env: []string{"GOMAXPROCS=1"}, Dir: "/"}
+	// A host has two such processes for each volume. By default, each would collect its garbage only at 4 MiB.
+	environment := []string{"GOMAXPROCS=1", "GOGC=25"}
+	return &exec.Cmd{Path: "/proc/self/exe", Args: append([]string{"mountd"}, arguments...), Env: environment, Dir: "/"}
 }
 
 func mountPoint(directory string) string { return filepath.Join(directory, "live") }

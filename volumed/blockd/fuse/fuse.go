@@ -34,9 +34,14 @@ const RequestMax = 256 << 10
 // MemorySize is the size of the memory that Serve needs.
 const MemorySize = slots * slotSize
 
+// SpareSize is the size of the first part of that memory, which has pages only while many requests are in progress. The caller
+// of Serve locks the rest.
+const SpareSize = spareSlots * slotSize
+
 // A slot holds a flag, a request, and the reply to a read. The reply must leave the request's arguments intact.
 const (
 	slots         = 20 // a commit must find a free one beside 16 readers
+	spareSlots    = slots - 2
 	pageSize      = 4096
 	slotSize      = RequestMax + 2*pageSize
 	requestOffset = 64
@@ -73,12 +78,75 @@ var order = binary.NativeEndian
 // Serve answers requests until the connection is aborted or closed. connection is /dev/fuse in non-blocking mode. memory
 // has MemorySize bytes, is aligned to a page, and is zero for a new connection.
 func Serve(connection *os.File, memory []byte, device Device) {
+	server := &server{connection: connection, device: device, pool: newPool()}
 	var workers sync.WaitGroup
 	for i := range slots {
 		s := slot(memory[i*slotSize:][:slotSize])
-		workers.Go(func() { s.serve(connection, device) })
+		home := server.pool.reserved
+		if i < spareSlots {
+			home = server.pool.spare
+		}
+
+		if i < spareSlots && s.unique().Load() == 0 {
+			s.release()
+			server.pool.released <- s
+			workers.Go(server.serve)
+			continue
+		}
+
+		workers.Go(func() {
+			s.populate()
+			server.finish(s) // the previous process may have left a request
+			home <- s
+			server.serve()
+		})
 	}
-	workers.Wait()
+
+	done := make(chan struct{})
+	go func() {
+		workers.Wait()
+		close(done)
+	}()
+	server.pool.resize(done)
+}
+
+type server struct {
+	connection *os.File
+	device     Device
+	pool       *pool
+	reading    sync.Mutex // only the worker that waits for the next request needs a slot
+}
+
+func (v *server) serve() {
+	for {
+		v.reading.Lock()
+		s, home := v.pool.take()
+		s.unique().Store(0) // a failed read may have left a part of a request
+		s.changed().Store(false)
+		_, err := v.connection.Read(s[requestOffset:])
+		v.reading.Unlock()
+
+		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: the request was withdrawn
+			home <- s
+			return
+		}
+
+		v.finish(s)
+		home <- s
+	}
+}
+
+// finish answers the request in a slot, if there is one, and empties the slot.
+func (v *server) finish(s slot) {
+	if s.unique().Load() == 0 {
+		return
+	}
+
+	if reply := s.answer(v.device); reply != nil {
+		// The kernel refuses the reply if the previous process had sent it, or if the connection is gone.
+		_, _ = v.connection.Write(reply)
+	}
+	s.unique().Store(0)
 }
 
 type slot []byte
@@ -89,24 +157,6 @@ func (s slot) unique() *atomic.Uint64 { return (*atomic.Uint64)(unsafe.Pointer(&
 // changed is set once the request has changed the device. The kernel may then have the reply already, and repeating the
 // change could undo a later one.
 func (s slot) changed() *atomic.Bool { return (*atomic.Bool)(unsafe.Pointer(&s[0])) }
-
-func (s slot) serve(connection *os.File, device Device) {
-	for {
-		if s.unique().Load() != 0 {
-			if reply := s.answer(device); reply != nil {
-				// The kernel refuses the reply if the previous process had sent it, or if the connection is gone.
-				_, _ = connection.Write(reply)
-			}
-		}
-
-		s.unique().Store(0)
-		s.changed().Store(false)
-		_, err := connection.Read(s[requestOffset:])
-		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: the request was withdrawn
-			return
-		}
-	}
-}
 
 // answer executes the request and returns the reply, or nil if it needs none.
 func (s slot) answer(device Device) []byte {
