@@ -53,6 +53,7 @@ type network struct {
 	monitor  firewall.Monitor
 	balancer balancer.Balancer
 	host     hostnet.Keeper
+	changes  hostnet.Changes
 	notices  notice.Board
 
 	desired  *bpfpb.Network // untrusted
@@ -264,14 +265,20 @@ func (n *network) remove() error {
 
 // tick repairs the configuration and returns the peers to report to meshd.
 func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
+	repairDue := n.failure != nil || time.Since(n.scanned) >= repairInterval
+	hasWork := policyChanged || len(n.unaudited) > 0
+	hasChanged := n.changes.Occurred()
+	isSettled := !hasChanged && !hasWork && n.blocked == nil
+	if isSettled && !repairDue {
+		return n.pollPeers()
+	}
+
 	lost, _ := n.rules.Lost()
 	if lost {
 		slog.Warn("restoring deleted firewall rules of the cluster network")
 		n.rules = nil
 	}
 
-	repairDue := n.failure != nil || time.Since(n.scanned) >= repairInterval
-	hasWork := policyChanged || len(n.unaudited) > 0
 	if hasWork || lost || repairDue {
 		n.scan()
 		n.reconcile()
@@ -280,10 +287,21 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 		return nil
 	}
 
-	n.probeDeadCells()
 	n.blocked = n.monitor.Check(n.admitted)
+	if err := n.ensureHost(); err != nil {
+		n.failure = err
+	}
+	return n.pollPeers()
+}
+
+// pollPeers maintains the tunnels, and returns the peers to report to meshd.
+func (n *network) pollPeers() []*bpfpb.PeerTraffic {
+	if n.rules == nil || len(n.admitted.GetPeers())+len(n.traffic) == 0 {
+		return nil
+	}
+
+	n.probeDeadCells()
 	counters, err := n.tunnel.SyncPeers(n.admitted)
-	err = errors.Join(err, n.ensureHost())
 	if err != nil {
 		n.failure = err
 		return nil

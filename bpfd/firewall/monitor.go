@@ -41,7 +41,7 @@ type probe struct {
 	alarm           *bpfpb.Alarm
 }
 
-// Check reads the counters and returns an alarm or nil. Call it every second.
+// Check reads the counters and returns an alarm or nil. Call it every few seconds, and when any rules have changed.
 func (m *Monitor) Check(c tunnel.Config) (alarm *bpfpb.Alarm) {
 	conn, err := nftables.New(nftables.AsLasting())
 	if err != nil {

@@ -51,7 +51,8 @@ type Keeper struct {
 func (k *Keeper) Rescan() { k.scanned = time.Time{} }
 
 // Ensure turns forwarding on as needed and installs or repairs the rules. It posts to notices if another program had
-// turned forwarding off. Call it every second while the daemon has an interface, and Release afterwards.
+// turned forwarding off. While the daemon has an interface, call it every few seconds and within a second of any
+// [Changes]. Call Release afterwards.
 func (k *Keeper) Ensure(needed Forwarding, notices *notice.Board) error {
 	var current, desired [2]string
 	for i, isNeeded := range []bool{needed.IPv4, needed.IPv6} {

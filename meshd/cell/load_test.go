@@ -109,3 +109,19 @@ func TestFullDiskIsAnAlarm(t *testing.T) {
 		}
 	}
 }
+
+func TestLoadCausesNoSnapshot(t *testing.T) {
+	w := sim.New(sim.Options{Seed: 1, Cells: 1})
+	n := w.Node(0)
+	n.Boot()
+	w.Run(5 * time.Minute)
+
+	before := n.StoreSnapshots()
+	for i := range 50 {
+		w.Run(5 * time.Second)
+		n.Input(func(now clock.Instant) { n.Cell().Load(now, cell.HostLoad{CPU: 200 * i}) })
+	}
+	if saved := n.StoreSnapshots() - before; saved > 0 {
+		t.Errorf("the store was saved %d times", saved)
+	}
+}

@@ -144,7 +144,10 @@ type changes struct {
 
 // changed queues a modified key.
 func (c *Cell) changed(name []byte, note change) {
-	c.persist.stateDirty = true
+	if !schema.IsLoadKey(name) { // a figure that is only displayed can wait for the next snapshot
+		c.persist.stateDirty = true
+	}
+
 	c.changes.text = append(c.changes.text, name...)
 	note.end = len(c.changes.text)
 	c.changes.list = append(c.changes.list, note)

@@ -34,7 +34,14 @@ type listening struct {
 	owned []uint32 // inodes of the sockets that were the instance's at the last probe
 
 	partlyOpen time.Time // when one of the ports was first seen to listen
+
+	inode      uint32    // of the socket that has last passed
+	descriptor string    // its path in /proc, or "" if that is unknown
+	listed     time.Time // when the sockets were last listed
 }
+
+// relistAfter bounds the time for which a socket passes that is still open, but no longer listens.
+const relistAfter = 20 * time.Second
 
 // otherRoutesWait is how long the default check waits for the ports of the other routes once one listens. A route may be
 // wrong, and must not keep the others down.
@@ -60,7 +67,36 @@ func (c *Check) defaultProbe() probe {
 	return l.probe
 }
 
+// probe passes while the socket that has last passed is open. Listing the sockets would cost many times as much.
 func (l *listening) probe(ctx context.Context, timeout time.Duration) error {
+	isOpen, _ := procfs.IsSocket(l.descriptor, l.inode)
+	if isOpen && time.Since(l.listed) < relistAfter {
+		return nil
+	}
+
+	previous := l.inode
+	l.listed = time.Now()
+	if err := l.probePorts(ctx, timeout); err != nil {
+		l.inode, l.descriptor = 0, ""
+		return err
+	}
+
+	if l.inode != previous {
+		l.findDescriptor()
+	}
+	return nil
+}
+
+func (l *listening) findDescriptor() {
+	for _, pid := range l.Sockets.Processes() {
+		l.descriptor, _ = procfs.FindSocket(pid, l.inode) // without it, each probe lists the sockets
+		if l.descriptor != "" {
+			return
+		}
+	}
+}
+
+func (l *listening) probePorts(ctx context.Context, timeout time.Duration) error {
 	check := func(port uint16) error { return l.connect(ctx, timeout, port) }
 
 	// A kernel without sock_diag leaves only connecting.
@@ -112,6 +148,7 @@ func (l *listening) find(listeners []procfs.Listener, port uint16) error {
 		case !l.owns(s.Inode):
 			failure.cause = "another program listens on it"
 		default:
+			l.inode = s.Inode
 			return nil
 		}
 	}

@@ -97,3 +97,18 @@ func TestAWrongRouteDoesNotKeepTheOthersDown(t *testing.T) {
 		t.Error("it is ready without any route")
 	}
 }
+
+func TestTheNextProbeNoticesAClosedListener(t *testing.T) {
+	listener, port := listen(t, "tcp", "127.0.0.1:0")
+	check := &Check{Spec: declaring(port), Sockets: Sockets{Processes: func() []int { return []int{os.Getpid()} }}}
+	l := &listening{Check: check, ports: []uint16{port}}
+	if err := l.probe(t.Context(), time.Minute); err != nil || l.descriptor == "" {
+		t.Fatalf("found the descriptor %q: %v", l.descriptor, err)
+	}
+
+	listener.Close()
+	listen(t, "tcp", "127.0.0.2:0") // takes the descriptor's number
+	if l.probe(t.Context(), time.Minute) == nil {
+		t.Error("a closed port passes")
+	}
+}

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"strconv"
-	"syscall"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
@@ -110,19 +109,29 @@ func listenerOf(message []byte) Listener {
 
 // MayHoldSocket reports whether a process has a socket open, or hides its descriptors from the caller.
 func MayHoldSocket(pid int, inode uint32) bool {
+	descriptor, err := FindSocket(pid, inode)
+	return descriptor != "" || errors.Is(err, fs.ErrPermission)
+}
+
+// FindSocket returns the path in /proc of a process's descriptor for a socket, or "".
+func FindSocket(pid int, inode uint32) (descriptor string, err error) {
 	directory := "/proc/" + strconv.Itoa(pid) + "/fd/"
 	entries, err := os.ReadDir(directory)
-	if errors.Is(err, fs.ErrPermission) {
-		return true
-	}
-
-	want := fmt.Sprintf("socket:[%d]", inode)
 	for _, entry := range entries {
-		target, err := os.Readlink(directory + entry.Name())
-		if target == want || errors.Is(err, syscall.EACCES) {
-			return true
+		isFound, err := IsSocket(directory+entry.Name(), inode)
+		if isFound {
+			return directory + entry.Name(), nil
+		}
+		if errors.Is(err, fs.ErrPermission) {
+			return "", err
 		}
 	}
 
-	return false
+	return "", err
+}
+
+// IsSocket reports whether the path of a descriptor in /proc refers to a socket.
+func IsSocket(descriptor string, inode uint32) (bool, error) {
+	target, err := os.Readlink(descriptor)
+	return target == fmt.Sprintf("socket:[%d]", inode), err
 }

@@ -70,6 +70,7 @@ type disk struct {
 	idle       time.Duration // when the queued syncs will have finished
 	identities int           // number of IDs this machine has had
 	run        int           // incremented to discard the completions of an earlier process
+	snapshots  int           // that were begun
 	// Injected storage bugs, for testing the checkers.
 	keepsIncarnation, forgetsWrites bool
 }
@@ -176,12 +177,16 @@ func (d *disk) AppendWrite(ticket uint64, record []byte) {
 func (d *disk) SaveSnapshot(ticket uint64, data []byte) {
 	copied := bytes.Clone(data)
 	d.world.hash.add(d.world.now, data)
+	d.snapshots++
 	covers := d.appended
 	d.later(ticket, func() {
 		d.snapshot = copied
 		d.writes = slices.DeleteFunc(d.writes, func(entry logged) bool { return entry.number <= covers })
 	})
 }
+
+// StoreSnapshots returns how often the node has saved its whole store.
+func (n *Node) StoreSnapshots() int { return n.disk.snapshots }
 
 // SavePeers implements cell.Storage.
 func (d *disk) SavePeers(ticket uint64, peers []wire.Contact) {

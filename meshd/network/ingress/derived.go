@@ -19,12 +19,7 @@ const authTimeoutSeconds = 30
 // tunnelsMax bounds the names in api.EdgeReport.Tunnels that are looked up.
 const tunnelsMax = 64
 
-// allRoutes returns the routes of the ingress lines, followed by the derived ones.
-func (c *Controller) allRoutes() []api.Route {
-	if !c.workloads.HasExposed() {
-		return nil
-	}
-
+func (c *Controller) buildRoutes() []api.Route {
 	routes, _ := c.routes()
 	routes = c.keepGuards(routes)
 	return slices.Concat(routes, c.proxyRoutes(), c.authRoutes(routes))

@@ -14,6 +14,12 @@ func LoadKey(cell wire.CellID, field string) string {
 	return PrefixHealth + cell.String() + "." + field
 }
 
+// IsLoadKey reports whether a key is one that LoadKey returns.
+func IsLoadKey(name []byte) bool {
+	_, field, _ := splitCell(name, PrefixHealth)
+	return string(field) == LoadCPU || string(field) == LoadMemory || string(field) == LoadDisk
+}
+
 // AppendLoad encodes a percentage, clamped to 100.
 func AppendLoad(dst []byte, percent uint8) []byte {
 	return append(dst, valueVersion, min(percent, 100))
