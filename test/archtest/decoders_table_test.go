@@ -46,7 +46,7 @@ var unfuzzed = map[string]string{
 	"volumed/mountd stepDiscard":               "reads an argument from its own program",
 	"volumed/mountd counter.read":              "passes a number from the kernel to strconv",
 	"volumed/mountd bdi.limit":                 "reads a number from the kernel",
-	"volumed/mountd applyDirtyLimit":           "reads the output of its own program",
+	"volumed/mountd readNumbers":               "reads sysfs, and the output of its own program",
 	"volumed/mountd isDying":                   "reads a number from the kernel",
 	"volumed/mountd trimmer.advance":           "reads the output of its own program",
 	"meshd/volumes/volumestest idle.Receive":   "is a test double that ignores its input",

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -31,4 +32,18 @@ func (d BlockDevice) Written() (int64, error) {
 	var skipped, sectors int64
 	_, err = fmt.Sscan(string(text), &skipped, &skipped, &skipped, &skipped, &skipped, &skipped, &sectors)
 	return sectors * 512, err
+}
+
+// LiftDirtyLimits removes the limits on unwritten data from the loop devices that are mounted at or below a directory. A holder
+// that was killed with its host leaves its limit to the device's next user.
+func LiftDirtyLimits(directory string) {
+	const loopMajor = 7
+	mounts, _ := mountinfo.GetMounts(mountinfo.PrefixFilter(directory)) // a limit only costs speed
+	for _, m := range mounts {
+		if m.Major == loopMajor {
+			settings := fmt.Sprintf("/sys/class/bdi/%d:%d/", m.Major, m.Minor)
+			_ = os.WriteFile(settings+"max_ratio", []byte("100"), 0)
+			_ = os.WriteFile(settings+"strict_limit", []byte("0"), 0) // missing before Linux 6.2
+		}
+	}
 }

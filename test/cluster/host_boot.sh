@@ -66,6 +66,8 @@ mount --bind dev/.boot_id proc/sys/kernel/random/boot_id
 mount -t sysfs sysfs sys
 [ ! -d sys/fs/ext4 ] || mount --bind sys/fs/ext4 sys/fs/ext4 # mountd sets the room of volumes here
 mount --bind sys/devices/virtual/bdi sys/devices/virtual/bdi # and the limit on their unwritten data here
+limits=sys/class/bdi/$(mountpoint -d .) # a volume of a host that has lost power may have left its limit on this disk
+[ ! -e "$limits/strict_limit" ] || { echo 100 >"$limits/max_ratio" && echo 0 >"$limits/strict_limit"; }
 mount -o remount,bind,ro sys
 mount -t cgroup2 cgroup2 sys/fs/cgroup
 

@@ -52,6 +52,8 @@ func MountsBelow(directory string) (found []string) {
 
 // unmountBelow removes a cell's mounts, as a reboot would.
 func unmountBelow(directory string) error {
+	LiftDirtyLimits(directory)
+
 	var problems []error
 	for _, path := range slices.Backward(MountsBelow(directory)) {
 		if err := unix.Unmount(path, unix.MNT_DETACH); err != nil {

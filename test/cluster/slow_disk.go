@@ -55,6 +55,8 @@ func (c *Cell) mountDisk(name string, latency Latency, mkfsOptions string) error
 	if err != nil {
 		return fmt.Errorf("mount a slow disk: %w: %s", err, output)
 	}
+
+	LiftDirtyLimits(directory)
 	return nil
 }
 

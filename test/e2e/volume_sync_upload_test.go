@@ -82,7 +82,8 @@ func TestACommitWaitsForLittleOfAnUpload(t *testing.T) {
 		f.awaitDirtyLimit(f.liveDevice(), mib > 0)
 	}
 
-	setLimit(limitMiB)
+	// The automatic limit begins at that size, and falls on so slow a link.
+	f.awaitDirtyLimit(f.liveDevice(), true)
 	f.limitUplink(f.owner, "100mbit")
 	unwritten := f.commitBesideUpload(6*limitMiB) >> 20
 	f.limitUplink(f.owner, "")
@@ -93,7 +94,9 @@ func TestACommitWaitsForLittleOfAnUpload(t *testing.T) {
 		t.Errorf("a commit has waited for %d MiB, with a limit of %d MiB", unwritten, limitMiB)
 	}
 
-	// A new mount gets the limit.
+	// A new mount gets the limit of the policy.
+	setLimit(0)
+	setLimit(limitMiB)
 	f.run(f.owner, 0, "cells", "drain", f.owner.Name)
 	f.served(f.Running(), "ok")
 	device := f.liveDevice()

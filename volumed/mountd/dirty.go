@@ -1,18 +1,19 @@
 package mountd
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/ratelog"
 	"colloid.net/internal/safepath"
-	"colloid.net/ipc/fence"
 )
 
 // A commit of ext4's journal waits for all new data in the file system. Linux lets such dirty data fill a share of the host's memory,
@@ -22,8 +23,12 @@ import (
 
 const (
 	dirtyLimitMax = 1 << 30
+	// dirtyLimitAuto is the Policy.DirtyLimit of a policy that sets none.
+	dirtyLimitAuto = -1
+	// liftedPollInterval is how soon the automatic limit returns when an upload begins.
+	liftedPollInterval = 50 * time.Millisecond
 
-	// fileDirtyLimit, in mountd's directory, tells the steps Policy.DirtyLimit.
+	// fileDirtyLimit, in mountd's directory, tells the holders Policy.DirtyLimit.
 	fileDirtyLimit = "dirty_limit"
 )
 
@@ -46,8 +51,13 @@ func (b bdi) limit(bytes int64) error {
 		return errors.Join(b.write("max_ratio", 100), b.write("strict_limit", 0))
 	}
 
+	err = b.write("max_bytes", bytes)
+	if errors.Is(err, unix.EINVAL) { // the whole host may have less dirty data than that
+		err = b.write("max_ratio", 100)
+	}
+
 	// Without strict_limit, the limit applies only once the whole host has too much dirty data.
-	return errors.Join(b.write("strict_limit", 1), b.write("max_bytes", bytes))
+	return errors.Join(err, b.write("strict_limit", 1))
 }
 
 func (b bdi) write(name string, value int64) error {
@@ -76,35 +86,74 @@ func unmount(directory string) error {
 	return os.NewSyscallError("umount", unix.Unmount(mountPoint(directory), unix.MNT_DETACH))
 }
 
-// applyDirtyLimit gives the volume that has just been mounted in a group's directory the limit of the host policy.
-func applyDirtyLimit(directory string) error {
-	text, err := os.ReadFile(filepath.Join(directory, "../..", fileDirtyLimit))
+// dirtyLimiter maintains the dirty limit of one mount.
+type dirtyLimiter struct {
+	auto    autoLimit
+	applied int64
+	checked time.Time
+}
+
+// limitDirtyData applies the host policy to the mounted volume, which has the given bytes in use.
+func (k *keeper) limitDirtyData(used int64) error {
+	d := &k.dirty
+	isIdle := k.active.Before(d.checked) && !d.auto.isLifted
+	if isIdle && time.Since(d.checked) < restAfter/2 {
+		return nil
+	}
+	d.checked = time.Now()
+
+	policy, err := readNumbers(filepath.Join(k.directory, "../..", fileDirtyLimit), 1)
 	if err != nil {
 		return err
 	}
 
-	bytes, err := strconv.ParseInt(string(text), 10, 64)
-	if err != nil {
-		return fmt.Errorf("read %s: %w", fileDirtyLimit, err)
+	limit := policy[0]
+	if limit == dirtyLimitAuto {
+		// See Documentation/block/stat.rst in Linux.
+		const writtenSectors, busyMilliseconds, flushes = 6, 9, 15
+		stat, err := readNumbers(filepath.Join("/sys/block", filepath.Base(k.loop), "stat"), flushes+1)
+		if err != nil {
+			return err
+		}
+
+		limit = d.auto.next(writeSample{
+			time: d.checked, used: used, written: stat[writtenSectors] * 512, flushes: stat[flushes],
+			busy: time.Duration(stat[busyMilliseconds]) * time.Millisecond,
+		})
+	} else {
+		d.auto = autoLimit{}
 	}
 
-	setDirtyLimit(directory, bytes)
+	if limit != d.applied {
+		d.applied = limit
+		setDirtyLimit(k.directory, limit)
+	}
 	return nil
 }
 
-// publishDirtyLimit passes the policy's limit on to later mounts, and then applies it to the present ones.
+// readNumbers returns the first count numbers in a file.
+func readNumbers(path string, count int) ([]int64, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+
+	numbers, reader := make([]int64, count), bytes.NewReader(text)
+	for i := range numbers {
+		if _, err := fmt.Fscan(reader, &numbers[i]); err != nil {
+			return nil, fmt.Errorf("read %s: %w", path, err)
+		}
+	}
+	return numbers, nil
+}
+
+// publishDirtyLimit passes the policy's limit on to the holders.
 func (d *daemon) publishDirtyLimit() {
 	bytes := d.file.Policy().DirtyLimit
 	d.process.Writer.Add(func() {
 		path := filepath.Join(d.process.Directory, fileDirtyLimit)
 		if err := safepath.WriteFileUnsynced(path, strconv.AppendInt(nil, bytes, 10), 0o600); err != nil {
-			slog.Warn("cannot record the limit on unwritten data, so new mounts get the previous limit", "error", err)
-		}
-
-		groups := fence.GroupDirectory(d.process.Directory, "")
-		entries, _ := os.ReadDir(groups) // absent before the first mount
-		for _, entry := range entries {
-			setDirtyLimit(filepath.Join(groups, entry.Name()), bytes)
+			slog.Warn("cannot record the limit on unwritten data, so the volumes keep the previous limit", "error", err)
 		}
 	})
 }

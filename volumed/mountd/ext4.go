@@ -212,9 +212,6 @@ func stepMount(directory, _ string) error {
 		if err := os.RemoveAll(filepath.Join(target, holder.DraftDirectory)); err != nil {
 			ratelog.Warn("cannot delete the files of an interrupted import", "error", err)
 		}
-		if err := applyDirtyLimit(directory); err != nil {
-			ratelog.Warn("cannot limit the volume's unwritten data", "error", err)
-		}
 	}
 
 	_, err = fmt.Println(loop.Name(), size)

@@ -73,6 +73,7 @@ type keeper struct {
 	isLent     bool // a job has unmounted the volume or has tried to, so only a job mounts it again
 
 	limiter   limiter
+	dirty     dirtyLimiter
 	discarded time.Time
 	trimmer   trimmer
 	writeBack writeBack
@@ -245,7 +246,11 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 // untilPoll returns how long the holder may wait for an event. It rests only while nothing is written. blockd ends the rest with an
 // order when the device gets a write.
 func (k *keeper) untilPoll() time.Duration {
-	isServing := k.report.Mounted && !k.closing && k.conn.UnixConn != nil && time.Now().Before(k.lease)
+	hearsBlockd := k.conn.UnixConn != nil && time.Now().Before(k.lease)
+	isServing := k.report.Mounted && !k.closing && hearsBlockd
+	if isServing && k.dirty.auto.isLifted {
+		return liftedPollInterval
+	}
 	if !isServing || k.isQuerying || time.Since(k.active) < restAfter {
 		return pollInterval
 	}
@@ -319,11 +324,14 @@ func (k *keeper) measure() {
 		k.active = time.Now()
 	}
 
+	used := fs.Blocks - fs.Bfree
 	if !k.isView() {
 		k.limit(&fs)
+		if err := k.limitDirtyData(int64(used) * fs.Bsize); err != nil {
+			ratelog.Warn("cannot limit the volume's unwritten data", "error", err)
+		}
 	}
 
-	used := fs.Blocks - fs.Bfree
 	k.report.Used = coarse(int64(used) * fs.Bsize)
 	k.report.Available = coarse(int64(fs.Bavail) * fs.Bsize)
 	k.report.BlocksPercent = uint32(100 * used / max(used+fs.Bavail, 1))
@@ -484,6 +492,7 @@ func (k *keeper) finishJob(result stepResult) {
 		k.unmountable = time.Time{}
 		k.report.FileSystem = holder.FileSystemOK
 		k.limiter.reserved = 0
+		k.dirty = dirtyLimiter{}
 		k.trimmer = trimmer{finished: k.trimmer.finished}
 
 		result.err = k.noteMounted(result.output)

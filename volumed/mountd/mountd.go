@@ -45,11 +45,13 @@ const (
 // Policy is the host's policy for mounting synchronous volumes.
 type Policy struct {
 	Allow      bool
-	DirtyLimit int64 // the bytes of each volume that may be unwritten, or 0 for no limit
+	DirtyLimit int64 // the bytes of each volume that may be unwritten, 0 for no limit, or -1 to follow its speed
 }
 
 // ParsePolicy parses a policy file. Empty text allows nothing.
 func ParsePolicy(name string, text []byte) (policy Policy, err error) {
+	policy.DirtyLimit = dirtyLimitAuto
+
 	var keywords keyword.Table
 	keywords.Bool("sync_volumes", &policy.Allow)
 	keywords.Size("dirty_limit", 0, dirtyLimitMax, func(bytes int64) { policy.DirtyLimit = bytes })

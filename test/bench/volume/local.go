@@ -58,6 +58,7 @@ func (b *bench) syncBesideLocal() {
 	b.shell(`mkdir local; mkfs.ext4 -q -O has_journal -E lazy_itable_init=0,lazy_journal_init=0 local.disk 4G
 		mount -o loop local.disk local; losetup --direct-io=on $(findmnt -no source local)`)
 	defer b.shell("umount local")
+	cluster.LiftDirtyLimits(filepath.Join(b.Directory, "local"))
 
 	for _, task := range localTasks {
 		for range *rounds {

@@ -131,29 +131,49 @@ func (b *bench) setPolicy(helper, text string) {
 	time.Sleep(3 * time.Second)
 }
 
-// syncUpload measures SQLite's longest commit beside an upload to the same volume, without and with a limit on unwritten data.
+// syncUpload measures SQLite's longest commit beside an upload to the same volume: after five periods of rewriting, after as much
+// rest, and without the limit on unwritten data.
 func (b *bench) syncUpload() {
-	const uploadMiB = 512
+	const uploadMiB, tableMiB = 512, 48
 	volume := b.syncData()
 	writeRandom(filepath.Join(b.Directory, "upload"), uploadMiB<<20, 0)
 	b.shell("sqlite3 %s/db 'create table t (pad)'", volume)
+	prefix := fmt.Sprintf("hosts_%d_", len(b.Cells))
+
+	upload := func(name string) {
+		took := make(chan float64, 1)
+		go func() {
+			took <- seconds(func() { b.shell("dd if=upload of=%s/upload bs=1M conv=fsync status=none", volume) })
+		}()
+
+		var longest float64
+		for len(took) == 0 {
+			time.Sleep(100 * time.Millisecond)
+			longest = max(longest, seconds(func() { b.shell("sqlite3 %s/db 'insert into t values (randomblob(200))'", volume) }))
+		}
+
+		b.results.add(prefix+name+"_longest_commit_s", longest)
+		b.results.add(prefix+name+"_mib_s", uploadMiB/<-took)
+		b.shell("rm %s/upload; sync -f %[1]s", volume)
+	}
+	rewrite := func(name string, duration time.Duration) {
+		var mib float64
+		for began := time.Now(); time.Since(began) < duration; mib += tableMiB {
+			b.shell("dd if=upload of=%s/table bs=1M count=%d conv=notrunc status=none", volume, tableMiB)
+		}
+		b.results.add(prefix+name+"_mib_s", mib/duration.Seconds())
+	}
 
 	for range *rounds {
-		for _, limit := range []string{"0", "16mb"} {
-			b.setPolicy("mountd", cluster.SyncPolicy+"dirty_limit "+limit+"\n")
+		b.setPolicy("mountd", cluster.SyncPolicy)
+		rewrite("rewrite", 5**period)
+		upload("upload_after_rewriting")
+		time.Sleep(5 * *period)
+		upload("upload_after_rest")
 
-			took := make(chan float64, 1)
-			go func() { took <- b.runTask("dd if=$INPUT/upload of=upload bs=1M conv=fsync status=none", volume) }()
-
-			var longest float64
-			for len(took) == 0 {
-				time.Sleep(100 * time.Millisecond)
-				longest = max(longest, seconds(func() { b.shell("sqlite3 %s/db 'insert into t values (randomblob(200))'", volume) }))
-			}
-
-			b.results.add("sync_upload_limit_"+limit+"_longest_commit_s", longest)
-			b.results.add("sync_upload_limit_"+limit+"_mib_s", uploadMiB/<-took)
-		}
+		b.setPolicy("mountd", cluster.SyncPolicy+"dirty_limit 0\n")
+		rewrite("rewrite_unlimited", *period)
+		upload("upload_unlimited")
 	}
 }
 
