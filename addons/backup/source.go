@@ -231,7 +231,7 @@ func awaitedData(all []definition, name string) (awaited []string) {
 type volume struct {
 	source
 	api.VolumeStatus
-	loan *api.Stream // makes the owner serve it even if no workload does; may be nil
+	keepAlive *api.Stream // makes the owner serve it even if no workload does; may be nil
 }
 
 // openVolume waits until a volume is served. The caller must close it.
@@ -275,16 +275,16 @@ func (v *volume) refresh(name string) error {
 	v.VolumeStatus = matches[0]
 	if v.Owner != previousOwner && v.Owner != "" {
 		v.close()
-		v.loan, err = v.dial()
+		v.keepAlive, err = v.dial()
 	}
 
 	return err
 }
 
-// close returns the loan. The volume's stored snapshots can still be read.
+// close lets the owner unmount the volume. The volume's stored snapshots can still be read.
 func (v *volume) close() {
-	if v.loan != nil {
-		v.loan.Close()
+	if v.keepAlive != nil {
+		v.keepAlive.Close()
 	}
 }
 

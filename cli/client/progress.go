@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// Patience is the default of --timeout: how long a wait goes on while nothing advances.
-	Patience = 10 * time.Minute
+	// DefaultTimeout is the default of --timeout: how long a wait goes on while nothing advances.
+	DefaultTimeout = 10 * time.Minute
 	// TimeoutUsage describes --timeout for the commands that wait with a [Progress].
 	TimeoutUsage = "how long to wait, or 0 for no limit; the default counts only time without progress"
 
@@ -29,10 +29,10 @@ type Progress struct {
 	// Label says what is being done. Without one, nothing is shown.
 	Label string
 
-	app      *App
-	patience time.Duration
-	work     uint64
-	samples  []sample // at most one a second, oldest first
+	app          *App
+	stallTimeout time.Duration
+	work         uint64
+	samples      []sample // at most one a second, oldest first
 
 	began, advanced, shown time.Time
 }
@@ -42,10 +42,10 @@ type sample struct {
 	bytes uint64
 }
 
-// NewProgress begins a wait that may stand still for patience, or for ever if that is 0. The caller must call Clear.
-func (a *App) NewProgress(label string, patience time.Duration) *Progress {
+// NewProgress begins a wait that may stand still for stallTimeout, or for ever if that is 0. The caller must call Clear.
+func (a *App) NewProgress(label string, stallTimeout time.Duration) *Progress {
 	now := time.Now()
-	return &Progress{Label: label, app: a, patience: patience, began: now, advanced: now, shown: now}
+	return &Progress{Label: label, app: a, stallTimeout: stallTimeout, began: now, advanced: now, shown: now}
 }
 
 // Advance takes a number that changes whenever the awaited work, or the work ahead of it, advances.
@@ -58,7 +58,7 @@ func (p *Progress) Advance(work uint64) {
 
 // Err returns ErrTimeout once the work has stood still for too long, or the user's own limit has passed.
 func (p *Progress) Err() error {
-	isStuck := p.patience != 0 && time.Since(p.advanced) >= p.patience
+	isStuck := p.stallTimeout != 0 && time.Since(p.advanced) >= p.stallTimeout
 	isOverLimit := p.app.Timeout != 0 && time.Since(p.began) >= p.app.Timeout
 	if isStuck || isOverLimit {
 		return ErrTimeout

@@ -9,10 +9,10 @@ import (
 )
 
 func TestWaitGivesUpOnlyWithoutProgressOrAtTheUsersLimit(t *testing.T) {
-	for limit, want := range map[time.Duration]time.Duration{0: time.Hour + Patience, time.Minute: time.Minute} {
+	for limit, want := range map[time.Duration]time.Duration{0: time.Hour + DefaultTimeout, time.Minute: time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			p := (&App{Timeout: limit}).NewProgress("", Patience)
+			p := (&App{Timeout: limit}).NewProgress("", DefaultTimeout)
 			err := Poll(t.Context(), time.Second, func() (bool, error) {
 				p.Advance(uint64(min(time.Since(began), time.Hour)))
 				return false, p.Err()

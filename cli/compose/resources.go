@@ -33,7 +33,7 @@ func (p *Project) Volumes() (all []Resource) {
 	}
 
 	for _, service := range sorted(p.model.Services) {
-		s := p.sketch(p.model.Services[service], p.files.WithoutConsent())
+		s := p.translatePartly(p.model.Services[service], p.files.WithoutConsent())
 		for _, name := range s.volumes {
 			r := cmp.Or(declared[name], Resource{Name: name})
 			if s.native()["group"] == nil && !slices.Contains(all, r) {
@@ -52,8 +52,8 @@ func (p *Project) Networks() (all []Resource) {
 	return all
 }
 
-// sketch translates a service, and leaves out the keys that have problems.
-func (p *Project) sketch(config types.ServiceConfig, files *filetree.Project) *service {
+// translatePartly translates a service, and leaves out the keys that have problems.
+func (p *Project) translatePartly(config types.ServiceConfig, files *filetree.Project) *service {
 	scratch := &Project{Name: p.Name, Spelling: p.Spelling, Used: map[string]bool{}, model: p.model, files: files, absolute: p.absolute}
 	scratch.readRules()
 
@@ -62,15 +62,15 @@ func (p *Project) sketch(config types.ServiceConfig, files *filetree.Project) *s
 	return s
 }
 
-// Sketch returns the service with a workload name, in any profile, as far as it can be converted. That shows which local files it
+// PartialService returns the service with a workload name, in any profile, as far as it can be converted. That shows which local files it
 // mounts, but must not be deployed. ok is false if there is no result.
-func (p *Project) Sketch(name string) (_ workload.Block, ok bool) {
+func (p *Project) PartialService(name string) (_ workload.Block, ok bool) {
 	for service, config := range p.model.AllServices() {
 		if p.WorkloadName(service) != name {
 			continue
 		}
 
-		s := p.sketch(config, p.files)
+		s := p.translatePartly(config, p.files)
 		s.extend()
 		if blocks, err := workload.Parse(p.file, []byte(s.text())); err == nil {
 			return blocks[0], true

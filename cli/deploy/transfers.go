@@ -28,8 +28,8 @@ type fetchMark struct {
 	time time.Time
 }
 
-func newTransfers(a *client.App, patience time.Duration) *transfers {
-	return &transfers{Progress: a.NewProgress("", patience), fetches: map[string]fetchMark{}}
+func newTransfers(a *client.App, stallTimeout time.Duration) *transfers {
+	return &transfers{Progress: a.NewProgress("", stallTimeout), fetches: map[string]fetchMark{}}
 }
 
 // follow shows the progress for the named workloads.

@@ -36,7 +36,7 @@ without a schedule have completed. The exit status is 3 if a workload fails, is 
 func (f *WaitFlags) Register(command *cobra.Command) {
 	command.Long += "\n\n" + WaitHelp
 	command.Flags().BoolVar(&f.Enabled, "wait", false, "wait until the workloads are ready or have failed")
-	command.Flags().Var(timetext.Flag(&f.Timeout, client.Patience), "timeout", client.TimeoutUsage)
+	command.Flags().Var(timetext.Flag(&f.Timeout, client.DefaultTimeout), "timeout", client.TimeoutUsage)
 
 	command.PreRunE = func(command *cobra.Command, _ []string) error {
 		f.LikeCompose = f.LikeCompose && !command.Flags().Changed("wait") // --wait=false returns at once

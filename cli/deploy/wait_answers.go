@@ -44,7 +44,7 @@ func (w *waiter) checkAnswers(ctx context.Context, status *api.Status) (pending 
 
 		name, text := client.NameOf(w.keys[at]), client.WithHostNames(status, alarm.Text)
 		if isPublishedNowhere(status, alarm) {
-			if alarm.Severity != api.Critical && time.Since(w.start) < portPatience(status, alarm) {
+			if alarm.Severity != api.Critical && time.Since(w.start) < portTimeout(status, alarm) {
 				w.tell(text + "; waiting in case the port becomes free")
 				return []string{"the ports of " + name}, nil
 			}
@@ -91,8 +91,8 @@ func isAboutUnpublishedPort(alarm api.Alarm) bool {
 	return alarm.Code == api.AlarmPortUnpublished || alarm.Code == api.AlarmPortPending
 }
 
-// portPatience returns how long to wait for the port of an alarm. Only a port that is already free is worth a long wait.
-func portPatience(status *api.Status, alarm api.Alarm) time.Duration {
+// portTimeout returns how long to wait for the port of an alarm. Only a port that is already free is worth a long wait.
+func portTimeout(status *api.Status, alarm api.Alarm) time.Duration {
 	if slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return a.Code == api.AlarmPortPending && a.Item == alarm.Item }) {
 		return portVacancyWait
 	}

@@ -24,12 +24,12 @@ func TestOnlyAFailureSinceTheRolloutCountsAgainstARelease(t *testing.T) {
 func TestWaitOutlastsAPortThatIsPendingOnAnyHost(t *testing.T) {
 	taken := api.Alarm{Code: api.AlarmPortUnpublished, Item: "8080", Cell: "a"}
 	status := &api.Status{Alarms: []api.Alarm{taken, {Code: api.AlarmPortPending, Item: "9090", Cell: "b"}}}
-	if got := portPatience(status, taken); got != portRecheckWait {
+	if got := portTimeout(status, taken); got != portRecheckWait {
 		t.Errorf("while another port is pending, the wait is %v", got)
 	}
 
 	status.Alarms[1].Item = taken.Item
-	if got := portPatience(status, taken); got != portVacancyWait {
+	if got := portTimeout(status, taken); got != portVacancyWait {
 		t.Errorf("while the port is pending, the wait is %v", got)
 	}
 }

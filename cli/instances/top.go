@@ -21,8 +21,8 @@ const (
 	topInterval = 2 * time.Second
 	// topFirst is the interval between the first two samples.
 	topFirst = time.Second
-	// topPatience is how long the first picture waits for the samples of a slow cell.
-	topPatience = 5 * time.Second
+	// topTimeout is how long the first picture waits for the samples of a slow cell.
+	topTimeout = 5 * time.Second
 	// topCells is the maximum number of cells queried for instance usage.
 	topCells = 60
 )
@@ -193,9 +193,9 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 	return err
 }
 
-// awaitRates waits up to topPatience until each open stream has delivered the two samples that a rate needs.
+// awaitRates waits up to topTimeout until each open stream has delivered the two samples that a rate needs.
 func (t *top) awaitRates(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, topPatience)
+	ctx, cancel := context.WithTimeout(ctx, topTimeout)
 	defer cancel()
 
 	for !t.hasRates() {

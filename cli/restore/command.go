@@ -114,7 +114,7 @@ again with --finish if it has ended early. If the host that reads the backup is 
 	flags.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
 	flags.BoolVar(&r.force, "force", false, "leave a volume as it is if the backup or the snapshots lack it")
-	flags.Var(timetext.Flag(&options.Timeout, client.Patience), "timeout", client.TimeoutUsage)
+	flags.Var(timetext.Flag(&options.Timeout, client.DefaultTimeout), "timeout", client.TimeoutUsage)
 	flags.BoolVar(&r.acceptsDamage, "accept-damage", false, "restore synchronous volumes without the blocks that their backup has lost")
 	flags.BoolVar(&options.Wait, "wait", true, "wait until the workloads serve, as \"colloid up --wait\" does")
 	command.MarkFlagsMutuallyExclusive("at", "from", "finish", "abort")

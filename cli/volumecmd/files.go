@@ -91,7 +91,7 @@ func fillCommand(a *client.App) *cobra.Command {
 
 	command.Flags().BoolVar(&onlyCheck, "check", false, "only look for the path")
 	command.Flags().StringArrayVar(&f.Import.Allowed, "allow-path", nil, "sensitive path that the operator has confirmed")
-	command.Flags().Var(timetext.Flag(&timeout, client.Patience), "timeout", client.TimeoutUsage)
+	command.Flags().Var(timetext.Flag(&timeout, client.DefaultTimeout), "timeout", client.TimeoutUsage)
 	return command
 }
 

@@ -39,7 +39,7 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumes.Client,
 		return a.With(func(s *client.Session) error {
 			timeout, err := command.Flags().GetDuration("timeout")
 			if err != nil { // only some commands have it
-				timeout = client.Patience
+				timeout = client.DefaultTimeout
 			}
 
 			c, err := volumes.Open(command.Context(), s, arguments[0], timeout)
@@ -58,7 +58,7 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumes.Client,
 }
 
 func waitsForCommit(command *cobra.Command) *cobra.Command {
-	command.Flags().Var(timetext.Flag(new(time.Duration), client.Patience), "timeout", client.TimeoutUsage)
+	command.Flags().Var(timetext.Flag(new(time.Duration), client.DefaultTimeout), "timeout", client.TimeoutUsage)
 	return command
 }
 

@@ -19,22 +19,22 @@ const quietWait = 10 * time.Second
 
 // borrow waits until the volume is served, and makes its owner serve it until release even if no workload uses it.
 func (c *Client) borrow() (release func(), err error) {
-	var loan *api.Stream
-	var lender, reported string
+	var keepAlive *api.Stream
+	var owner, reported string
 	began := time.Now()
 
 	release = func() {
-		if loan != nil {
-			loan.Close()
+		if keepAlive != nil {
+			keepAlive.Close()
 		}
 	}
 
 	err = c.await("a host to serve it", func() (isServed bool, err error) {
-		if c.Owner != lender && c.Owner != "" {
+		if c.Owner != owner && c.Owner != "" {
 			release()
-			lender = c.Owner
-			open := api.StreamOpen{Kind: api.StreamVolume, Cell: VolumeCellID(lender), Name: cmp.Or(c.stream, api.VolumeStreamRead+c.Name)}
-			loan, err = c.session.Dialer.OpenStream(open)
+			owner = c.Owner
+			open := api.StreamOpen{Kind: api.StreamVolume, Cell: VolumeCellID(owner), Name: cmp.Or(c.stream, api.VolumeStreamRead+c.Name)}
+			keepAlive, err = c.session.Dialer.OpenStream(open)
 		}
 
 		// A new cluster may lack the labels or the host policy that the workload needs.

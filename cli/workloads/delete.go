@@ -95,40 +95,40 @@ func (f *fileFlags) projectToDelete(a *client.App, arguments []string) (none cli
 // deleteWithVolumes deletes a project and the volumes that no other uses. Its releases outlive it for some minutes, so a
 // repeated command still finds those volumes.
 func deleteWithVolumes(ctx context.Context, a *client.App, project client.LocalProject, force, yes bool) error {
-	doomed, err := findDoomedVolumes(a, project)
+	toDelete, err := findVolumesToDelete(a, project)
 	if err != nil {
 		return err
 	}
 
-	if len(doomed.names) > 0 && !yes && a.IsInteractive() {
-		a.Talk("%s", doomed.warning(project.Name))
+	if len(toDelete.names) > 0 && !yes && a.IsInteractive() {
+		a.Talk("%s", toDelete.warning(project.Name))
 		if err := a.Confirm(); err != nil {
 			return err
 		}
 	}
-	return deleteData(ctx, a, project, doomed.names, force)
+	return deleteData(ctx, a, project, toDelete.names, force)
 }
 
-// doomedVolumes are the volumes that are deleted with a project.
-type doomedVolumes struct {
+// volumesToDelete are the volumes that are deleted with a project.
+type volumesToDelete struct {
 	names   []string // as the cluster lists them
 	members []string // the volumes of the project's file, now or in an earlier release, whose data they contain
 }
 
-func findDoomedVolumes(a *client.App, project client.LocalProject) (doomed doomedVolumes, err error) {
+func findVolumesToDelete(a *client.App, project client.LocalProject) (toDelete volumesToDelete, err error) {
 	err = a.With(func(s *client.Session) error {
-		doomed, err = client.Agree(s, "the volumes of "+project.Name, func(host *client.Session) (doomedVolumes, error) {
+		toDelete, err = client.Agree(s, "the volumes of "+project.Name, func(host *client.Session) (volumesToDelete, error) {
 			return exclusiveVolumes(host, project)
 		})
 		if err != nil {
 			return err
 		}
-		return checkMayRemove(s, doomed.names)
+		return checkMayRemove(s, toDelete.names)
 	})
-	return doomed, err
+	return toDelete, err
 }
 
-func (d doomedVolumes) warning(project string) string {
+func (d volumesToDelete) warning(project string) string {
 	if len(d.names) == 0 {
 		return "This deletes " + project + ", which has no volumes that only it uses."
 	}
@@ -172,7 +172,7 @@ func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
 }
 
 // exclusiveVolumes returns the volumes of a project that no other project uses.
-func exclusiveVolumes(s *client.Session, project client.LocalProject) (d doomedVolumes, err error) {
+func exclusiveVolumes(s *client.Session, project client.LocalProject) (d volumesToDelete, err error) {
 	status, err := s.Status(false)
 	if err != nil {
 		return d, err

@@ -152,12 +152,12 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 			"  To delete those services too, %s.", namesOf(spared), repeatWithoutOrphans)
 	}
 
-	doomed, err := findDoomedVolumes(a, project)
+	toDelete, err := findVolumesToDelete(a, project)
 	if err != nil {
 		return err
 	}
 
-	kept := slices.DeleteFunc(doomed.members, func(name string) bool { return project.File != nil && project.File.IsDisposable(name) })
+	kept := slices.DeleteFunc(toDelete.members, func(name string) bool { return project.File != nil && project.File.IsDisposable(name) })
 	if len(kept) > 0 {
 		reason := "Each of these is a bind mount, an external volume, or a volume that no service of an enabled profile mounts."
 		if project.File == nil {
@@ -169,9 +169,9 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 			strings.Join(kept, ", "), reason, cmdline.Format("colloid delete -p %s --volumes", project.Spelling))
 	}
 
-	a.Talk("%s", doomed.warning(project.Name))
+	a.Talk("%s", toDelete.warning(project.Name))
 	switch {
-	case f.yes, len(doomed.names) == 0 && !a.IsInteractive():
+	case f.yes, len(toDelete.names) == 0 && !a.IsInteractive():
 	case !a.IsInteractive():
 		return exit.Errorf(exit.Usage, "nothing was changed\n  To confirm without a terminal, use --yes.")
 	default:
@@ -179,5 +179,5 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 			return err
 		}
 	}
-	return deleteData(ctx, a, project, doomed.names, false)
+	return deleteData(ctx, a, project, toDelete.names, false)
 }

@@ -42,7 +42,7 @@ func findLocalFiles(s *client.Session, keys []string) localFiles {
 	}
 
 	for _, key := range keys {
-		block, ok := project.File.Sketch(client.NameOf(key))
+		block, ok := project.File.PartialService(client.NameOf(key))
 		if !ok || len(block.Sources)+len(block.Fills) == 0 {
 			continue
 		}

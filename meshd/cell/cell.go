@@ -63,7 +63,7 @@ type Cell struct {
 	catchUps        catchUps
 	views           views
 	changes         changes
-	junk            junk
+	orphans         orphanCollector
 	recovery        recovery
 	republished     bool // the self-owned keys have been published since booting
 	isolation       isolationState
@@ -197,7 +197,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	})
 	c.views.init()
 	c.changes = changes{}
-	c.junk = junk{c: c}
+	c.orphans = orphanCollector{c: c}
 	c.load = loadState{}
 	c.schedule = schedule{}
 	c.ownLost = 0
@@ -256,7 +256,7 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.lifecycle.Tick()
 	c.resync.tickEdge()
 	c.tickSchedule()
-	c.junk.tick()
+	c.orphans.tick()
 	c.transport.Tick()
 	c.processChanges()
 	c.controllers.each(controller.Controller.Tick)

@@ -152,7 +152,7 @@ func (c *Cell) WriteValue(now clock.Instant, workload, key string, value, seen [
 	c.processChanges()
 }
 
-// writeValue implements WriteValue. It reports the refusals that a retry may cure as ErrValueLater, and any lack of
+// writeValue implements WriteValue. It reports the refusals that a retry may overcome as ErrValueLater, and any lack of
 // space as ErrValueQuota. seen is the causal context from ReadValue, and keysMax the workload's quota of keys.
 func (c *Cell) writeValue(workload, key string, value, seen []byte, keysMax int, done func(error)) {
 	name, err := valueName(workload, key)

@@ -60,7 +60,7 @@ func (h membershipHost) StandingChanged(id wire.CellID) {
 	}
 
 	if c.membership.Standing(id) != membership.Member {
-		c.junk.due = true // its records may have become junk
+		c.orphans.due = true // its records may have become orphans
 		c.transport.Pending.Remove(id)
 		c.Streams().Drop(c.now, id)
 	}

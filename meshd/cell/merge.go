@@ -62,7 +62,7 @@ func (c *Cell) mergeSession(_ clock.Instant, from wire.CellID, record *wire.Reco
 // merge is the only path by which remote records enter the store. Changes are gossiped unless this cell is catching up.
 // Views are updated at the end of the input, because the caller may be in the middle of a session.
 func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
-	if c.junk.overQuota(from, record) {
+	if c.orphans.overQuota(from, record) {
 		c.counters.rejected++
 		return crdt.Outcome{Rejected: true}
 	}
@@ -102,9 +102,9 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 // mayForward applies the per-actor gossip rate limit. Records over the limit are forwarded late. Status records are
 // exempt because placement depends on them.
 func (c *Cell) mayForward(record *wire.Record) bool {
-	// During a flood, junk is delayed like a record over the limit, and the next tick may drop it.
-	if c.junk.flooded(c.now) && c.junk.suspect(record) {
-		c.junk.due = true
+	// During a flood, an orphan is delayed like a record over the limit, and the next tick may drop it.
+	if c.orphans.flooded(c.now) && c.orphans.suspect(record) {
+		c.orphans.due = true
 		return false
 	}
 	if schema.CategoryOf(record.Name) == schema.Status {

@@ -142,7 +142,7 @@ func (c *Cell) sweep() {
 	c.collectGarbage()
 	c.signatures.sweep()
 	c.expireDuplicateIDAlarm()
-	c.junk.due = true
+	c.orphans.due = true
 	c.alarms.clear(api.AlarmStateQuota) // raised again by the next refusal
 	c.transport.Sweep()
 	c.lifecycle.Sweep()
@@ -160,7 +160,7 @@ func (s *schedule) republishDue(c *Cell) bool {
 	return s.republish && c.lifecycle.Phase() != Booting && c.writes.raising == 0
 }
 
-// scheduleDeadline returns when tickSchedule, resync or the junk collector next has work.
+// scheduleDeadline returns when tickSchedule, resync or the orphan collector next has work.
 func (c *Cell) scheduleDeadline() clock.Instant {
 	s := &c.schedule
 	next := clock.Never
@@ -187,7 +187,7 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 	hasFirstPeer := !c.lifecycle.Cluster().Joined && c.members.Len() > 0
 	consider(c.persist.peersDirty && hasFirstPeer, c.now)
 	consider(s.republishDue(c), c.now)
-	consider(s.revocationCheckDue(c) || c.junk.ready(), c.now)
+	consider(s.revocationCheckDue(c) || c.orphans.ready(), c.now)
 	consider(s.reclaim != 0, s.reclaim)
 	return next
 }

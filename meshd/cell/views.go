@@ -237,7 +237,7 @@ func (c *Cell) viewHealth(key string) {
 	c.viewMember(view)
 	hasRecords := view.hasContact || view.hasStatus || view.hasCapacity
 	if id != c.config.Self && !hasRecords && !c.hasStoredContact(id) {
-		c.views.removeCell(id) // its keys were junk
+		c.views.removeCell(id) // its keys were orphans
 	}
 
 	c.controllers.clusterChanged()

@@ -47,7 +47,7 @@ func (f *DiskFaults) DelayFlushes(delay time.Duration) { f.flushDelay.Store(int6
 // FailWrites sets whether all writes and flushes fail.
 func (f *DiskFaults) FailWrites(fails bool) { f.failsWrites.Store(fails) }
 
-// Spoil makes the sector unreadable that holds a byte of a file on this disk. As on a real disk, a write cures it.
+// Spoil makes the sector unreadable that holds a byte of a file on this disk. As on a real disk, a write repairs it.
 func (f *DiskFaults) Spoil(path string, offset int64) error {
 	const (
 		fibmap    = 1 // FIBMAP from linux/fs.h

@@ -80,12 +80,12 @@ func TestSyncVolumeSurvivesDiskErrorsOnAllHosts(t *testing.T) {
 		}
 		f.inVolume("dd if=marker iflag=nocache count=0")
 		f.expectMarker(cold)
-		f.awaitCuredSectors()
+		f.awaitRepairedSectors()
 
 		// A page of checksums is only ever written in part.
 		f.must(f.disks[f.owner].Spoil(replicaPath(f.owner, "db-0/checksums"), offset/128))
 		f.inVolume("printf t | dd of=marker conv=notrunc,fsync")
-		f.awaitCuredSectors()
+		f.awaitRepairedSectors()
 		f.inVolume("dd if=marker iflag=nocache count=0")
 		f.expectMarker(cold)
 	})
@@ -119,7 +119,7 @@ func TestSyncVolumeSurvivesDiskErrorsOnAllHosts(t *testing.T) {
 	}
 }
 
-func (f *sickCounter) awaitCuredSectors() {
+func (f *sickCounter) awaitRepairedSectors() {
 	f.t.Helper()
 	for cell, disk := range f.disks {
 		f.wait("the bad sector of "+cell.Name+" to be written", func(context.Context) error {

@@ -233,9 +233,9 @@ var mutants = []mutant{
 		suite: suite{"volumed/blockd/replica", "TestARepairOfTheTableTakesNoSpace"},
 	},
 	{
-		name:  "thin-cushion-is-only-promised",
+		name:  "thin-headroom-is-only-promised",
 		file:  "volumed/blockd/disk.go",
-		edits: []edit{{" && h.spendCushion(disk, bytes)", " && false"}},
+		edits: []edit{{" && h.spendHeadroom(disk, bytes)", " && false"}},
 		suite: suite{"volumed/blockd", "TestAFullDiskStillGrants"},
 	},
 	{
@@ -407,13 +407,13 @@ var mutants = []mutant{
 	{
 		name:  "sick-slow-owner-stays",
 		file:  "meshd/volumes/synchronous/move.go",
-		edits: []edit{{"case l.shouldFlee():", "case false:"}},
+		edits: []edit{{"case l.shouldEvacuate():", "case false:"}},
 		suite: suite{"meshd/volumes/synchronous", "TestASlowOwnerHandsOver"},
 	},
 	{
 		name:  "sick-flight-waits-for-the-disk",
 		file:  "meshd/volumes/synchronous/leader.go",
-		edits: []edit{{"l.isFlightOverdue()", "false"}},
+		edits: []edit{{"l.isEvacuationOverdue()", "false"}},
 		suite: suite{"meshd/volumes/synchronous", "TestAFlightDoesNotDependOnTheSickDisk"},
 	},
 	{

@@ -5,7 +5,7 @@ var (
 	expiry        = suite{"volumed/blockd", "TestWhatKeepsASnapshotFromExpiring"}
 	expiryInUse   = suite{"volumed/blockd", "TestSnapshotsExpireUnlessTheyAreReadOrRestored"}
 	historyBudget = suite{"volumed/blockd", "TestOnlyRepeatedOverwritesExceedTheBudget"}
-	curing        = suite{"volumed/blockd/undo", "TestLostSectorsThatOnlyTheHistoryUsesAreCured"}
+	rewriting     = suite{"volumed/blockd/undo", "TestLostSectorsThatOnlyTheHistoryUsesAreRewritten"}
 	restoreRounds = suite{"cli/restore", "TestARestoreUsesOneRoundOrWarns"}
 )
 
@@ -120,16 +120,16 @@ var spaceMutants = []mutant{
 		suite: suite{"volumed/blockd/replica", "TestSnapshotsGiveWayToTheSmallestVoter"},
 	},
 	{
-		name:  "space-cure-hides-a-lost-record",
-		file:  "volumed/blockd/undo/cure.go",
+		name:  "space-rewrite-hides-a-lost-record",
+		file:  "volumed/blockd/undo/rewrite.go",
 		edits: []edit{{"h.records[i].isLost = true", ""}},
-		suite: curing,
+		suite: rewriting,
 	},
 	{
-		name:  "space-cure-hides-a-discarded-block",
-		file:  "volumed/blockd/undo/cure.go",
+		name:  "space-rewrite-hides-a-discarded-block",
+		file:  "volumed/blockd/undo/rewrite.go",
 		edits: []edit{{"l.save(lost)", "l.save(lost[:0])"}},
-		suite: curing,
+		suite: rewriting,
 	},
 	{
 		name:  "space-waiver-covers-later-damage",

@@ -28,9 +28,9 @@ const pageSize = 4096
 
 // badPage is a page of one of a replica's files that cannot be read until it has been overwritten whole.
 type badPage struct {
-	name    string
-	offset  int64
-	isCured atomic.Bool
+	name        string
+	offset      int64
+	isRewritten atomic.Bool
 }
 
 // in returns the files of a replica with the page, which may be nil.
@@ -63,7 +63,7 @@ type badFile struct {
 }
 
 func (f badFile) check(offset, length int64) error {
-	if offset < f.start+pageSize && offset+length > f.start && !f.page.isCured.Load() {
+	if offset < f.start+pageSize && offset+length > f.start && !f.page.isRewritten.Load() {
 		return unix.EIO
 	}
 	return nil
@@ -75,7 +75,7 @@ func (f badFile) Read(p []byte, offset int64) error {
 
 func (f badFile) change(offset, length int64, write func() error) error {
 	if offset <= f.start && offset+length >= f.start+pageSize {
-		f.page.isCured.Store(true)
+		f.page.isRewritten.Store(true)
 	}
 	if err := f.check(offset, length); err != nil {
 		return err

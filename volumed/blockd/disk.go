@@ -20,9 +20,9 @@ import (
 const (
 	// fileReserve is beside the replicas. Its name is not that of a group.
 	fileReserve = ".reserve"
-	// loanTime is how long a volume keeps the reserve unless it asks again, and loanTurn how long if another asks too.
-	loanTime = 5 * time.Second
-	loanTurn = 20 * time.Second
+	// reserveTimeout is how long a volume keeps the reserve unless it asks again, and reserveTimeSlice how long if another asks too.
+	reserveTimeout   = 5 * time.Second
+	reserveTimeSlice = 20 * time.Second
 	// spareMax is the free space that the reserve leaves to the other daemons when it is filled again.
 	spareMax = 16 << 20
 )
@@ -32,19 +32,19 @@ const (
 // It keeps a preallocated file, the reserve. A volume on a full disk may need a little space before it can give any back:
 // to apply its log, and to replay its journal. The file is then emptied for one volume at a time.
 //
-// The last quarter of the file is the cushion, which any volume may spend. When something else fills the disk, the writes
+// The last quarter of the file is the headroom, which any volume may spend. When something else fills the disk, the writes
 // that the file systems have already accepted thus still finish, and so does a deletion that follows them.
 type hostDisk struct {
 	directory string
 	missing   atomic.Int64           // the bytes that the reserve lacks
 	forRoot   atomic.Pointer[int64]  // the bytes that the file system keeps for root; nil until it has shown them all
-	borrower  atomic.Pointer[volume] // nil if the reserve is not lent
+	borrower  atomic.Pointer[volume] // nil if the reserve is not assigned
 
-	mutex        sync.Mutex // held during I/O
-	lent, wanted time.Time  // when the loan began, and when the borrower last asked
+	mutex            sync.Mutex // held during I/O
+	assigned, wanted time.Time  // when the borrower got the reserve, and when it last asked
 }
 
-// measure describes the disk for one of some volumes, and begins or ends its loan.
+// measure describes the disk for one of some volumes, and assigns the reserve to it or takes the reserve back.
 func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpace {
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
@@ -58,7 +58,7 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 	size := diskbudget.Reserve.Of(disk.Total)
 	isShort := h.withoutReserve(disk).Room(diskbudget.Writes)/int64(volumes) < min(size, logSize)
 	canFree := h.getsFreedSpace(disk)
-	h.lend(v, borrow && isShort && canFree)
+	h.assignReserve(v, borrow && isShort && canFree)
 
 	kept := h.resizeReserve(disk)
 	h.missing.Store(max(0, size-kept))
@@ -71,7 +71,7 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 	space.Credit = max(0, own.Room(diskbudget.Writes))
 	space.LosesFreedSpace = !canFree
 	if canFree {
-		space.Credit += max(0, kept-cushionStart(disk)) * 7 / 8
+		space.Credit += max(0, kept-headroomStart(disk)) * 7 / 8
 	}
 
 	space.Rivals = volumes - 1
@@ -83,8 +83,8 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 	return space
 }
 
-// cushionStart returns the bytes of the reserve that are only ever lent.
-func cushionStart(disk diskbudget.Disk) int64 { return diskbudget.Reserve.Of(disk.Total) / 4 * 3 }
+// headroomStart returns the bytes of the reserve that a volume can use only while the reserve is assigned to it.
+func headroomStart(disk diskbudget.Disk) int64 { return diskbudget.Reserve.Of(disk.Total) / 4 * 3 }
 
 // withoutReserve describes a disk as it would be with a complete reserve.
 func (h *hostDisk) withoutReserve(disk diskbudget.Disk) diskbudget.Disk {
@@ -114,20 +114,20 @@ func (h *hostDisk) getsFreedSpace(disk diskbudget.Disk) bool {
 	return h.takenByRoot(disk) < extentSize || os.Geteuid() == 0
 }
 
-func (h *hostDisk) lend(v *volume, borrow bool) {
+func (h *hostDisk) assignReserve(v *volume, borrow bool) {
 	switch borrower := h.borrower.Load(); {
 	case borrow && borrower == v:
 		h.wanted = time.Now()
-	case borrow && (borrower == nil || time.Since(h.lent) > loanTurn || time.Since(h.wanted) > loanTime):
+	case borrow && (borrower == nil || time.Since(h.assigned) > reserveTimeSlice || time.Since(h.wanted) > reserveTimeout):
 		h.borrower.Store(v)
-		h.lent = time.Now()
-		h.wanted = h.lent
-	case borrower == v || time.Since(h.wanted) > loanTime:
+		h.assigned = time.Now()
+		h.wanted = h.assigned
+	case borrower == v || time.Since(h.wanted) > reserveTimeout:
 		h.borrower.Store(nil)
 	}
 }
 
-// resizeReserve empties the reserve while it is lent, and otherwise fills it as far as it can. It returns its size.
+// resizeReserve empties the reserve while it is assigned to a volume, and otherwise fills it as far as it can. It returns its size.
 func (h *hostDisk) resizeReserve(disk diskbudget.Disk) (bytes int64) {
 	opened, err := os.OpenFile(filepath.Join(h.directory, fileReserve), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -140,17 +140,17 @@ func (h *hostDisk) resizeReserve(disk diskbudget.Disk) (bytes int64) {
 	reserve := file{opened}
 	present := reserve.allocated()
 	spare := min(spareMax, diskbudget.Writes.Of(disk.Total)/2)
-	wanted := min(cushionStart(disk), present+disk.Free-spare)
+	wanted := min(headroomStart(disk), present+disk.Free-spare)
 
-	// The cushion is credit, so filling it from below the floor would let the volumes take the rest of the disk.
+	// The headroom is credit, so filling it from below the floor would let the volumes take the rest of the disk.
 	wanted = max(wanted, min(diskbudget.Reserve.Of(disk.Total), present+disk.Room(diskbudget.Writes)))
-	switch isLent := h.borrower.Load() != nil; {
-	case isLent && present > 0:
+	switch isAssigned := h.borrower.Load() != nil; {
+	case isAssigned && present > 0:
 		err = reserve.Truncate(0)
 		if err == nil {
 			err = reserve.Sync() // btrfs frees the space only with a commit
 		}
-	case !isLent && wanted > present:
+	case !isAssigned && wanted > present:
 		err = reserve.fallocate(0, 0, wanted)
 	}
 	if err != nil {
@@ -178,14 +178,14 @@ func (h *hostDisk) mayAllocate(v *volume, bytes int64) bool {
 	}
 
 	own := h.withoutReserve(disk)
-	if own.Room(diskbudget.Writes) < bytes && h.spendCushion(disk, bytes) {
+	if own.Room(diskbudget.Writes) < bytes && h.spendHeadroom(disk, bytes) {
 		return true
 	}
 	return own.Free-bytes >= diskbudget.Writes.Of(disk.Total)/2
 }
 
-// spendCushion frees the space for some bytes of an image and for their checksums. It reports whether it could.
-func (h *hostDisk) spendCushion(disk diskbudget.Disk, bytes int64) bool {
+// spendHeadroom frees the space for some bytes of an image and for their checksums. It reports whether it could.
+func (h *hostDisk) spendHeadroom(disk diskbudget.Disk, bytes int64) bool {
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
 
@@ -204,7 +204,7 @@ func (h *hostDisk) spendCushion(disk diskbudget.Disk, bytes int64) bool {
 	}
 
 	freed := bytes + bytes/32
-	if info.Size()-freed < cushionStart(disk) {
+	if info.Size()-freed < headroomStart(disk) {
 		return false
 	}
 	if err := reserve.Truncate(info.Size() - freed); err != nil {

@@ -97,7 +97,7 @@ func TestTheReserveIsLentToOneVolumeAtATime(t *testing.T) {
 
 	h.measure(first, 2, false)
 	if kept := diskbudget.Allocated(filepath.Join(h.directory, fileReserve)); kept < before.Reserve/2 {
-		t.Errorf("after the loan, the reserve has %d of %d bytes", kept, before.Reserve)
+		t.Errorf("after its release, the reserve has %d of %d bytes", kept, before.Reserve)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestAFullDiskStillGrantsAQuarterOfTheReserve(t *testing.T) {
 	}
 
 	if left := h.measure(v, 1, true).Credit; taken < reserve/5 || taken > reserve/4 || left < reserve*2/3 {
-		t.Fatalf("of a reserve of %d bytes, the volume got %d, and a loan has %d", reserve, taken, left)
+		t.Fatalf("of a reserve of %d bytes, the volume got %d, and a borrower gets %d", reserve, taken, left)
 	}
 }
 

@@ -32,8 +32,8 @@ const (
 	collectRetry = time.Minute
 	// measureRest is the time between two measurements, as a multiple of their duration.
 	measureRest = 50
-	// cureInterval is the time between the attempts to cure lost sectors.
-	cureInterval = 2 * time.Second
+	// rewriteInterval is the time between the attempts to repair lost sectors.
+	rewriteInterval = 2 * time.Second
 )
 
 // preparedSnapshot is the last snapshot that was verified for a restore.
@@ -103,9 +103,9 @@ type janitor struct {
 	*history
 	retry <-chan time.Time // nil unless the last collection has failed
 
-	collected, cured time.Time
-	measureDue       time.Time
-	measureErr       error
+	collected, rewritten time.Time
+	measureDue           time.Time
+	measureErr           error
 }
 
 func (h *history) maintain() {
@@ -186,7 +186,7 @@ func (j *janitor) tidy() {
 	case j.refresh(c):
 		c = j.conditions()
 		j.evict(c.surplus(c.room, c.allocated))
-		j.cure(c.lostExtents)
+		j.rewriteLost(c.lostExtents)
 		isDone = true
 	default:
 		isDone = j.measureErr != nil
@@ -302,19 +302,19 @@ func (j *janitor) evict(snapshots ranking) {
 	}
 }
 
-// cure overwrites the lost sectors in one extent, if only the history uses it.
-func (j *janitor) cure(lost []int64) {
-	if len(lost) == 0 || time.Since(j.cured) < cureInterval {
+// rewriteLost overwrites the lost sectors in one extent, if only the history uses it.
+func (j *janitor) rewriteLost(lost []int64) {
+	if len(lost) == 0 || time.Since(j.rewritten) < rewriteInterval {
 		return
 	}
 	defer j.giveUpSpace()
 
-	err := j.log.Cure(lost[rand.IntN(len(lost))])
+	err := j.log.RewriteLost(lost[rand.IntN(len(lost))])
 	if err == nil {
 		err = historyDevice{j.mount}.Flush()
 	}
 	if err != nil && !endsMount(err) {
 		slog.Warn("cannot overwrite the lost sectors of a snapshot yet", "volume", j.mount.volume.group, "error", err)
 	}
-	j.cured = time.Now()
+	j.rewritten = time.Now()
 }

@@ -312,7 +312,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	m.send(order)
 }
 
-// nextDiscard picks one of the extents with lost sectors. Only a write cures those, and none may ever come to free space.
+// nextDiscard picks one of the extents with lost sectors. Only a write repairs those, and none may ever come to free space.
 func nextDiscard(lost []int64) holder.Range {
 	inData, _ := slices.BinarySearch(lost, dataSizeMax/extentSize)
 	if inData == 0 {

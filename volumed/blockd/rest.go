@@ -34,20 +34,20 @@ func (v *volume) mayRest() bool {
 	return !want.GetMount() || !v.last.Leading
 }
 
-// rouse ends the rest of the volume for a while. The caller holds the mutex.
-func (v *volume) rouse() {
+// wakeUp ends the rest of the volume for a while. The caller holds the mutex.
+func (v *volume) wakeUp() {
 	v.rest.notBefore = time.Now().Add(2 * idleAfter) // long enough to ask for offers, and to pass them on
 	signal(v.wake)
 }
 
-// noteRoom rouses a leader if the free space of a member's host has changed, or is too low to show changes.
+// noteRoom wakes a leader if the free space of a member's host has changed, or is too low to show changes.
 func (v *volume) noteRoom(member uint64, mib uint32) {
 	if v.rest.rooms == nil {
 		v.rest.rooms = map[uint64]uint32{}
 	}
 	if mib == 0 || v.rest.rooms[member] != mib {
 		v.rest.rooms[member] = mib
-		v.rouse()
+		v.wakeUp()
 	}
 }
 
@@ -85,7 +85,7 @@ func (d *Daemon) sendHeartbeats(volumes []*volume) {
 // addBeats adds the beats of a resting volume, or ends its rest. The caller holds the mutex.
 func (v *volume) addBeats(outgoing heartbeats, sent time.Duration) {
 	if !v.replica.Rest.IsPossible() {
-		v.rouse()
+		v.wakeUp()
 		return
 	}
 	if v.last.Leading {
@@ -94,7 +94,7 @@ func (v *volume) addBeats(outgoing heartbeats, sent time.Duration) {
 
 	for _, b := range v.replica.Rest.Beats(sent) {
 		if !outgoing.add(v.links[b.Follower], b) {
-			v.rouse()
+			v.wakeUp()
 		}
 	}
 }

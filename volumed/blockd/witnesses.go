@@ -19,7 +19,7 @@ func (w volumeWitnesses) request(run func() error, done func(error)) {
 		w.handle(func() {
 			if w.replica == asker {
 				done(err)
-				w.rouse()
+				w.wakeUp()
 			}
 		})
 	}()

@@ -70,7 +70,7 @@ type keeper struct {
 
 	job        *job // nil unless one is waiting
 	runningJob *job // nil unless the step in progress is a job
-	isLent     bool // a job has unmounted the volume or has tried to, so only a job mounts it again
+	isWithJob  bool // a job has unmounted the volume or has tried to, so only a job mounts it again
 
 	limiter   limiter
 	dirty     dirtyLimiter
@@ -293,7 +293,7 @@ func (k *keeper) checkAbort() error {
 	switch {
 	case k.order.Goal == holder.Abort:
 		return errors.New(cmp.Or(k.order.Problem, "blockd has aborted the mount"))
-	case k.closing && !k.report.Mounted && k.running == "" && !k.isLent:
+	case k.closing && !k.report.Mounted && k.running == "" && !k.isWithJob:
 		return errUnmounted
 	case !k.unmountable.IsZero() && time.Since(k.unmountable) > damagedWait && k.access.busy.TryLock():
 		return errors.New(k.report.Problem)
@@ -367,7 +367,7 @@ func (k *keeper) startStep() {
 			return // blockd has not sent the room yet
 		}
 		k.beginJob()
-	case k.isLent:
+	case k.isWithJob:
 		return
 	case k.closing && k.users.unused():
 		k.running = "unmount"
@@ -471,7 +471,7 @@ func (k *keeper) publish() {
 func (k *keeper) beginJob() {
 	k.runningJob, k.job = k.job, nil
 	k.running = k.runningJob.step
-	k.isLent = true
+	k.isWithJob = true
 	k.report.Mounted = false
 	if k.running == "mount" {
 		k.report.Detached = false
@@ -488,7 +488,7 @@ func (k *keeper) finishJob(result stepResult) {
 		k.report.Detached = true
 	case j.step == "mount":
 		// Nothing that was known about the previous file system applies to this one.
-		k.isLent = false
+		k.isWithJob = false
 		k.unmountable = time.Time{}
 		k.report.FileSystem = holder.FileSystemOK
 		k.limiter.reserved = 0

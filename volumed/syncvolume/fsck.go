@@ -82,7 +82,7 @@ func (d *device) salvage(result *volumepb.Reply) error {
 	return err
 }
 
-// adoptMetadata cures the lost blocks that no file uses. Either e2fsck has just verified them, or their content does not matter, as
+// adoptMetadata repairs the lost blocks that no file uses. Either e2fsck has just verified them, or their content does not matter, as
 // in an empty journal. ext4 neither discards such blocks nor need ever overwrite them. A file's lost blocks stay unreadable.
 func (d *device) adoptMetadata() error {
 	var lost blocks.Set

@@ -206,7 +206,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 
 	r, found := c.host.Store().Get(name)
 	if !found {
-		slot := strings.TrimPrefix(string(name), schema.PrefixTrust) // it was retired, or dropped as junk
+		slot := strings.TrimPrefix(string(name), schema.PrefixTrust) // it was retired, or dropped as an orphan
 		delete(c.refused, slot)
 		delete(c.footprints, slot)
 		return

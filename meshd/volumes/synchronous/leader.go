@@ -234,7 +234,7 @@ func (l *leader) command(d *blockpb.Desired) {
 	d.Scrub = l.scrub
 	if l.handingOver {
 		d.Transfer = l.memberOn(l.destination).GetReplica()
-		d.Abort = l.isFlightOverdue()
+		d.Abort = l.isEvacuationOverdue()
 	}
 }
 

@@ -31,10 +31,10 @@ type move struct {
 	destination wire.CellID
 	decided     clock.Instant
 
-	handingOver bool          // the destination is ready, so the workload must stop
-	stopped     time.Time     // when that began
-	stopping    clock.Instant // the same on the monotonic clock
-	isFlight    bool          // the owner's disk was sick by then
+	handingOver  bool          // the destination is ready, so the workload must stop
+	stopped      time.Time     // when that began
+	stopping     clock.Instant // the same on the monotonic clock
+	isEvacuation bool          // the owner's disk was sick by then
 
 	progressed clock.Instant // when the handover last got nearer to its end
 	lag        int64         // of the destination at the last step, in bytes
@@ -78,7 +78,7 @@ func (l *leader) moveGoesOn() bool {
 // makesProgress reports whether a handover is still getting nearer to its end. The workload may take any time to stop.
 func (l *leader) makesProgress() bool {
 	lag := int64(l.memberOn(l.destination).GetLag())
-	isStopping := l.local.Attached && (l.isFlight || l.volumes.CanStop(l.demand))
+	isStopping := l.local.Attached && (l.isEvacuation || l.volumes.CanStop(l.demand))
 	if isStopping || lag < l.lag {
 		l.progressed = l.host.Now()
 	}
@@ -106,10 +106,10 @@ func (l *leader) beginHandover() {
 	l.stopped = l.host.Wall()
 	l.stopping = l.host.Now()
 	l.progressed = l.host.Now()
-	l.isFlight = l.shouldFlee()
+	l.isEvacuation = l.shouldEvacuate()
 
 	reason := "its workload has to move"
-	if l.isFlight {
+	if l.isEvacuation {
 		reason = "this host's disk is sick"
 	}
 	l.log(controller.LevelInfo, "handing a volume over", "cell", l.destination, "reason", reason)
@@ -119,7 +119,7 @@ func (l *leader) beginHandover() {
 func (l *leader) mayMoveTo(cell wire.CellID) bool {
 	// A new replica needs time for its first answer, and an owner that has just been stalled by its disk has heard nobody.
 	m := l.memberOn(cell)
-	isStalledByDisk := (l.isFlight || isSick(l.local)) && cell == l.destination
+	isStalledByDisk := (l.isEvacuation || isSick(l.local)) && cell == l.destination
 	isSilent := m.GetVoter() && !m.Responding && (!isStalledByDisk || !l.isUp(m))
 
 	isOpen := cell != l.self && l.canReceive(cell) && !l.isStopping(cell)
@@ -152,7 +152,7 @@ func (l *leader) destinations() []wire.CellID {
 	}
 
 	// Without runnerd the instances could not be stopped. Only a flight can abort the mount instead.
-	if l.local.Attached && !l.volumes.CanStop(l.demand) && !l.shouldFlee() {
+	if l.local.Attached && !l.volumes.CanStop(l.demand) && !l.shouldEvacuate() {
 		return nil
 	}
 
@@ -164,7 +164,7 @@ func (l *leader) destinations() []wire.CellID {
 		return slices.DeleteFunc(append(choices, l.possibleHosts()...), lacksSpace)
 	case l.cannotMount() || isUnusedOnClosedCell:
 		return append(choices, l.possibleHosts()...)
-	case l.shouldFlee():
+	case l.shouldEvacuate():
 		return append(choices, l.refuges()...)
 	}
 

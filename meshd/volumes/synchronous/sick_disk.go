@@ -28,7 +28,7 @@ const (
 	faultsMax = 3
 	// flightPause is how long a cell that has taken over from a sick owner keeps the volume, even if it is slow too.
 	flightPause = 24 * time.Hour
-	// unmountGrace is how long a fleeing owner waits for a clean unmount, beyond the stop_grace of its workloads.
+	// unmountGrace is how long an evacuating owner waits for a clean unmount, beyond the stop_grace of its workloads.
 	unmountGrace = 5 * time.Second
 	// unusableSync is the time for a sync of the owner at which requests begin to time out.
 	unusableSync = 2 * time.Second
@@ -76,8 +76,8 @@ func (l *leader) watchDisk() {
 	}
 }
 
-// shouldFlee reports whether the owner should leave because of its disk.
-func (l *leader) shouldFlee() bool {
+// shouldEvacuate reports whether the owner should leave because of its disk.
+func (l *leader) shouldEvacuate() bool {
 	staysSlow := l.since(l.fastAt) >= slowTimeout && !l.triage.hasJustTakenOver()
 	keepsFailing := l.local.DiskFaults >= faultsMax
 	mayMove := l.demand != nil && !l.waitsForOwner()
@@ -90,10 +90,10 @@ func (l *leader) wouldCommitFaster(m *blockpb.Member) bool {
 	return l.hasBetterDisk(m) && (m.Current || !m.Responding)
 }
 
-// isFlightOverdue reports whether a fleeing owner should abort its mount. Stopping and unmounting need the sick disk, also for
+// isEvacuationOverdue reports whether an evacuating owner should abort its mount. Stopping and unmounting need the sick disk, also for
 // runnerd's own files, and can take minutes. An abort costs what the host's death would: the writes that were not synced.
-func (l *leader) isFlightOverdue() bool {
-	if !l.isFlight || l.demand == nil {
+func (l *leader) isEvacuationOverdue() bool {
+	if !l.isEvacuation || l.demand == nil {
 		return false
 	}
 
@@ -139,7 +139,7 @@ func (l *leader) refuges() []wire.CellID {
 
 // lastFlight returns the value of blockpb.Report.Flight that follows an old report, which may be nil.
 func (t triage) lastFlight(old *blockpb.Report) *blockpb.Flight {
-	if t.isMoving() && t.lead.isFlight {
+	if t.isMoving() && t.lead.isEvacuation {
 		return &blockpb.Flight{To: uint64(t.lead.destination), Time: t.lead.stopped.Unix()}
 	}
 	if flight := old.GetFlight(); flight != nil && t.host.Wall().Sub(time.Unix(flight.Time, 0)).Abs() < flightPause {

@@ -53,22 +53,22 @@ type Witnesses interface {
 	Retire(ticket store.Ticket, done func(error))
 }
 
-// errand paces one kind of request to the witness.
-type errand struct {
+// requestPacer paces one kind of request to the witness.
+type requestPacer struct {
 	isRunning bool
 	notBefore time.Duration
 }
 
-func (e *errand) isDue(now time.Duration) bool { return !e.isRunning && now >= e.notBefore }
+func (p *requestPacer) isDue(now time.Duration) bool { return !p.isRunning && now >= p.notBefore }
 
 // begin returns the function that ends the request. That calls handle as an event of the replica.
-func (e *errand) begin(r *Replica, handle func(error) error) (done func(error)) {
-	e.isRunning = true
+func (p *requestPacer) begin(r *Replica, handle func(error) error) (done func(error)) {
+	p.isRunning = true
 	return func(err error) {
 		r.run(func() error {
-			e.isRunning = false
+			p.isRunning = false
 			if err != nil {
-				e.notBefore = r.now() + witnessRetry
+				p.notBefore = r.now() + witnessRetry
 			}
 			return handle(err)
 		})
@@ -84,7 +84,7 @@ type castingVote struct {
 	won    []store.Ticket
 	denied store.Ticket // the ticket of the last claim, if that has failed
 	denial error        // and the reason
-	claims errand
+	claims requestPacer
 	saved  ticketRecords // as of the last sync
 
 	isExcused bool          // see ExcusePeer

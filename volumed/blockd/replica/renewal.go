@@ -26,7 +26,7 @@ type renewal struct {
 
 	spent   []store.Ticket // tickets that may not be free any more
 	checked store.Ticket   // the last one that this process has found free, as a follower
-	checks  errand
+	checks  requestPacer
 
 	unreadable store.Ticket // the ticket of the last check, if the witness has not answered
 	readError  error        // and the reason
@@ -40,9 +40,9 @@ type renewal struct {
 	probation time.Duration
 
 	issued      store.Ticket // a ticket that is in no log yet
-	issues      errand
+	issues      requestPacer
 	retired     uint64 // the index of the last ticket that this process has retired
-	retirements errand
+	retirements requestPacer
 }
 
 func (n *renewal) isSpent() bool { return slices.Contains(n.spent, n.store.State.Ticket) }

@@ -168,7 +168,7 @@ func (p *repairer) noteWrites(operations []byte) error {
 	})
 }
 
-// retry schedules the extents that are still damaged. Lost sectors can only be cured by a write.
+// retry schedules the extents that are still damaged. Lost sectors can only be repaired by a write.
 func (p *repairer) retry() {
 	if len(p.damaged) == 0 || !p.isIdle() || p.now()-p.retried < repairRetry {
 		return

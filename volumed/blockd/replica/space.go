@@ -22,7 +22,7 @@ const (
 	idleAskInterval = 2 * time.Second
 	// shortageTime is how long a write waits for new credit before the volume counts as being out of space.
 	shortageTime = time.Second
-	// rescueTime is how long a rescue outlasts the shortage, which the loans hide.
+	// rescueTime is how long a rescue outlasts the shortage, which the use of the reserve hides.
 	rescueTime = 10 * time.Second
 )
 
@@ -46,10 +46,10 @@ type DiskSpace struct {
 	// HasLargerHistory is set if another volume should give up snapshots before this one.
 	HasLargerHistory bool
 	// Credit is what this replica and Rivals others may still take. It reaches beyond Room, for the writes that a file
-	// system has already accepted, and includes a loan.
+	// system has already accepted, and includes the host's reserve while the replica has it.
 	Credit int64
 	Rivals int
-	// Reserve is the largest loan.
+	// Reserve is the most that the host's reserve can supply.
 	Reserve int64
 	// LosesFreedSpace is set if the replica could not allocate again what it frees.
 	LosesFreedSpace bool
@@ -151,7 +151,7 @@ func (s *Space) answer(to uint64, request SpaceRequest) {
 		s.reserve = disk.Reserve
 		offer := s.offerFor(disk, occupied)
 		if borrow && !request.IsRescue {
-			offer.Limit = min(offer.Limit, occupied) // this loan is for the log, and not for new writes
+			offer.Limit = min(offer.Limit, occupied) // the reserve is for the log, and not for new writes
 		}
 
 		if s.asker == r.id {
@@ -269,7 +269,7 @@ func (s *Space) Maintain(mayRescue bool) {
 		s.blocked = 0
 	}
 
-	// A mount can finish before starved replicas have used their loans. They grant no credit, so their rescue may go on.
+	// A mount can finish before starved replicas have used their hosts' reserves. They grant no credit, so their rescue may go on.
 	if mayRescue && (isStarved || s.shortage() > 0) {
 		s.rescued = s.now() + rescueTime
 	} else if !mayRescue && !isStarved {

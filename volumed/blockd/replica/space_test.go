@@ -50,7 +50,7 @@ func (d *simDisk) Measure(_ int64, borrow bool) DiskSpace {
 	space.Credit = max(0, h.free())
 	space.Rivals = len(h.disks) - 1
 	if borrow && (h.borrower == nil || h.borrower == d) {
-		h.counts["loans"]++
+		h.counts["uses of the reserve"]++
 		h.borrower = d
 		space.Credit = h.free() + simReserve
 		space.Rivals = 0
@@ -139,7 +139,7 @@ func (s *site) runFor(duration time.Duration) {
 			w.runFor(step)
 		}
 
-		// A loan ends with the borrower's process.
+		// The use of the reserve ends with the borrower's process.
 		for _, w := range s.worlds {
 			for _, c := range w.cells[:3] {
 				if h := c.disk.host; h.borrower == c.disk && c.replica == nil && c.random.IntN(500) == 0 {
@@ -256,7 +256,7 @@ func TestVolumesShareDisksThatFillUp(t *testing.T) {
 	}
 
 	t.Log(counts)
-	for _, name := range []string{"starved replicas", "aborted mounts", "loans", "discards in plans"} {
+	for _, name := range []string{"starved replicas", "aborted mounts", "uses of the reserve", "discards in plans"} {
 		if counts[name] == 0 && *seedCount == 0 {
 			t.Errorf("the runs had no %s", name)
 		}
@@ -352,7 +352,7 @@ func TestTheReserveIsLentOnlyOnceTheWorkloadIsGone(t *testing.T) {
 	}
 
 	s.runFor(simBlockedMax)
-	if !owner.space.IsStarved() || s.hosts[0].counts["loans"] > 0 {
+	if !owner.space.IsStarved() || s.hosts[0].counts["uses of the reserve"] > 0 {
 		t.Fatalf("the owner is starved: %t; the counts are %v", owner.space.IsStarved(), s.hosts[0].counts)
 	}
 
@@ -375,7 +375,7 @@ func TestTheReserveIsLentAgainstSnapshots(t *testing.T) {
 	}
 
 	s.await(t, "the disk to refuse the write", owner.space.IsStarved)
-	s.await(t, "a loan", func() bool { return !owner.space.IsStarved() })
+	s.await(t, "the reserve", func() bool { return !owner.space.IsStarved() })
 	if owner.mount != m {
 		t.Fatal("the mount was aborted")
 	}

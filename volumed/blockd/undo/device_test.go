@@ -88,7 +88,7 @@ func (m *memory) Write(p []byte, offset int64) error {
 	}
 
 	m.written += int64(len(p))
-	m.cure(offset, int64(len(p)))
+	m.rewriteLost(offset, int64(len(p)))
 	return nil
 }
 
@@ -106,11 +106,11 @@ func (m *memory) Zero(offset, length int64) error {
 		}
 	}
 
-	m.cure(offset, length)
+	m.rewriteLost(offset, length)
 	return nil
 }
 
-func (m *memory) cure(offset, length int64) {
+func (m *memory) rewriteLost(offset, length int64) {
 	maps.DeleteFunc(m.damaged, func(sector int64, _ bool) bool { return sector >= offset && sector < offset+length })
 }
 

@@ -153,7 +153,7 @@ func (l *Log) BeginRollback(intent Intent, undo *Snapshot) error {
 }
 
 // FinishRollback gives the data the content of the intent's target, durably. It does nothing without an intent. After an error the
-// intent remains, and another call skips the blocks that are already restored. Deleting the snapshots after the target cures
+// intent remains, and another call skips the blocks that are already restored. Deleting the snapshots after the target resolves
 // ErrNoSpace. Only one call may run at a time.
 func (l *Log) FinishRollback() error {
 	intent := l.currentRoot().Intent

@@ -61,7 +61,7 @@ func (l *Log) withOldContent(affected func() ([]int64, error), change func(old [
 }
 
 // fetchUnlocked releases changing while it reads blocks. A damaged block counts as lost, because a write must not wait for a
-// repair, and is the only cure for a sector that has no intact copy.
+// repair, and is the only remedy for a sector that has no intact copy.
 func (l *Log) fetchUnlocked(blocks []int64, fetched map[int64]savedBlock) error {
 	isSequential := slices.ContainsFunc(blocks, l.continuesRun)
 	l.changing.Unlock()

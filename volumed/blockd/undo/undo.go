@@ -100,7 +100,7 @@ type Log struct {
 	compacted  map[span]bool // the spans in which the collector has nothing left to do
 
 	// changing is held from the decision to change the device until the change is made, even if the device makes that wait. Only
-	// Cure holds it during a read.
+	// RewriteLost holds it during a read.
 	changing sync.Locker
 	failure  error // of a change, after which the fields may no longer describe the device
 	packs    packTable

@@ -297,7 +297,7 @@ func TestARollbackThatCannotFinishIsReplaced(t *testing.T) {
 	v.want(v.Delete(3), undo.ErrNotFound)
 }
 
-func TestAWriteCuresALostSector(t *testing.T) {
+func TestAWriteRepairsALostSector(t *testing.T) {
 	v := newVolume(t, 1)
 	v.device.damaged[sectorSize] = true
 	v.fill('b', 0, 2*block)

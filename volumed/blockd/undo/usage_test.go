@@ -53,7 +53,7 @@ func TestSharedDataCountsForNoSingleSnapshot(t *testing.T) {
 	}
 }
 
-func TestLostSectorsThatOnlyTheHistoryUsesAreCured(t *testing.T) {
+func TestLostSectorsThatOnlyTheHistoryUsesAreRewritten(t *testing.T) {
 	v := newVolume(t, 2)
 	v.fill('b', 0, 2*block)
 	v.must(v.Zero(extent, extent))
@@ -65,7 +65,7 @@ func TestLostSectorsThatOnlyTheHistoryUsesAreCured(t *testing.T) {
 		extent, inPresentData, y.PackOffset(0), y.HeaderOffset(7), y.RootOffset(0) + block, y.UsedOffset(0), y.SlotOffset(0),
 	} {
 		v.device.damaged[sector] = true
-		v.must(v.Cure(sector / extent))
+		v.must(v.RewriteLost(sector / extent))
 	}
 	if len(v.device.damaged) != 1 || !v.device.damaged[inPresentData] {
 		t.Fatalf("the sectors at %v are damaged", v.device.damaged)

@@ -158,7 +158,7 @@ func (w *Workload) run() {
 	w.loop(50, w.compare)
 	w.loop(400, w.replace)
 	if w.HasDamage {
-		w.loop(600, w.cure)
+		w.loop(600, w.rewriteLost)
 	}
 
 	w.await(func() bool { return w.loops == 0 })
@@ -339,8 +339,8 @@ func (w *Workload) collect() {
 	w.succeeded("collect", err, undo.ErrNoSpace)
 }
 
-// cure visits the allocated extents. A snapshot may lose blocks that way, but must never get wrong ones.
-func (w *Workload) cure() {
+// rewriteLost visits the allocated extents. A snapshot may lose blocks that way, but must never get wrong ones.
+func (w *Workload) rewriteLost() {
 	for offset := int64(0); ; offset += w.layout.ExtentSize {
 		next, err := w.device.NextData(offset)
 		if err != nil || next < 0 {
@@ -348,7 +348,7 @@ func (w *Workload) cure() {
 		}
 
 		offset = next
-		w.succeeded("cure", w.log.Cure(offset/w.layout.ExtentSize), undo.ErrNoSpace)
+		w.succeeded("rewrite", w.log.RewriteLost(offset/w.layout.ExtentSize), undo.ErrNoSpace)
 	}
 }
 

@@ -2,9 +2,9 @@ package undo
 
 import "slices"
 
-// Cure overwrites the lost sectors of an extent that only the history uses, after recording the loss. Only a write cures a lost
-// sector, and the file system never writes there. Cure does nothing to the present data, or while a sector may still be repaired.
-func (l *Log) Cure(extent int64) error {
+// RewriteLost overwrites the lost sectors of an extent that only the history uses, after recording the loss. Only a write repairs a lost
+// sector, and the file system never writes there. RewriteLost does nothing to the present data, or while a sector may still be repaired.
+func (l *Log) RewriteLost(extent int64) error {
 	if isUsed, _ := l.isUsed(extent); isUsed { // a rollback does not matter here
 		return nil
 	}
@@ -24,25 +24,25 @@ func (l *Log) Cure(extent int64) error {
 		}
 	}
 
-	// A write may have cured a sector meanwhile, and must not be destroyed. So this rare read holds up the changes.
+	// A write may have repaired a sector meanwhile, and must not be destroyed. So this rare read holds up the changes.
 	return l.locked(func() error {
 		data, damage, err := l.fetch(place.Offset, place.Length)
 		switch {
 		case damage == nil || !damage.IsPermanent:
 			return err
 		case place.Offset < l.layout.HistoryStart:
-			return l.cureDiscarded(place, data, damage)
+			return l.rewriteDiscarded(place, data, damage)
 		case place.Offset < l.layout.usedBitmap(0).Offset:
-			return l.cureRoot(place)
+			return l.rewriteRoot(place)
 		case place.Offset < l.layout.groups().Offset:
-			return l.cureBitmap(damage)
+			return l.rewriteBitmap(damage)
 		}
-		return l.cureGroup(place, damage)
+		return l.rewriteGroup(place, damage)
 	})
 }
 
-// cureDiscarded cures an extent of the data that is kept for snapshots.
-func (l *Log) cureDiscarded(place Range, data []byte, damage *DamageError) error {
+// rewriteDiscarded repairs an extent of the data that is kept for snapshots.
+func (l *Log) rewriteDiscarded(place Range, data []byte, damage *DamageError) error {
 	// A rollback puts blocks back before it sets their used bits.
 	if l.used.has(place.Offset/l.layout.ExtentSize) || l.root.Intent.IsPending() {
 		return nil
@@ -61,14 +61,14 @@ func (l *Log) cureDiscarded(place Range, data []byte, damage *DamageError) error
 	return l.zeroSectors(damage.Sectors)
 }
 
-func (l *Log) cureRoot(place Range) error {
+func (l *Log) rewriteRoot(place Range) error {
 	raw := make([]byte, place.Length)
 	copy(raw, l.root.encode())
 	return l.write(raw, place.Offset)
 }
 
-// cureBitmap writes the lost pages of a bitmap again from memory.
-func (l *Log) cureBitmap(damage *DamageError) error {
+// rewriteBitmap writes the lost pages of a bitmap again from memory.
+func (l *Log) rewriteBitmap(damage *DamageError) error {
 	first := l.layout.usedBitmap(0)
 	number := int((damage.Sectors[0] - first.Offset) / first.Length)
 
@@ -103,8 +103,8 @@ func (l *Log) bitmapIn(number int) (bitmap, error) {
 	return e.used, l.commit(next)
 }
 
-// cureGroup cures a table or a pack.
-func (l *Log) cureGroup(place Range, damage *DamageError) error {
+// rewriteGroup repairs a table or a pack.
+func (l *Log) rewriteGroup(place Range, damage *DamageError) error {
 	group := (place.Offset - l.layout.groups().Offset) / l.layout.groupSize()
 	firstPack := group * l.layout.packsPerGroup()
 

@@ -15,14 +15,14 @@ import (
 	"colloid.net/meshd/store/schema"
 )
 
-// Junk is what cells that are not members have written, apart from workloads and the records that belong to them.
+// Orphans are the records that non-members have written, apart from workloads and the records that belong to them.
 //
-// A cell stores junk like any other record, because the writer's admission may merely be late, and an anti-entropy
-// session must not claim to have stored what it has not. It drops junk only once there is a flood of it, and only
-// between sessions. For a while it then drops all that its peers offer again, so that the junk dies out.
+// A cell stores an orphan like any other record, because the writer's admission may merely be late, and an anti-entropy
+// session must not claim to have stored what it has not. It drops orphans only once there is a flood of them, and only
+// between sessions. For a while it then drops all that its peers offer again, so that the orphans die out.
 const (
-	junkTolerated = 256
-	floodDuration = 5 * time.Minute
+	orphansTolerated = 256
+	floodDuration    = 5 * time.Minute
 	// foreignBytesMax is the room in one register for the entries and dots of cells that are not members. More than that
 	// is a flood too. With the default limits, it adds up to half of the store's memory.
 	foreignBytesMax = 2048
@@ -30,27 +30,27 @@ const (
 	ordinaryEntryMax = wire.EntryHeaderSize + wire.ValueMax + wire.WriterProofSize
 )
 
-type junk struct {
+type orphanCollector struct {
 	c           *Cell
-	due         bool          // look for junk as soon as no session is running
+	due         bool          // look for orphans as soon as no session is running
 	excessUntil clock.Instant // the same for records that look useful; see excess
 	largeUntil  clock.Instant // the same for large values; see noteLargeValues
 	floodUntil  clock.Instant // 0 if there has been no flood
 }
 
-func (j *junk) flooded(now clock.Instant) bool { return now < j.floodUntil }
+func (o *orphanCollector) flooded(now clock.Instant) bool { return now < o.floodUntil }
 
 // overQuota reports whether a record would add a key for a writer that has used up its quota. A booting cell has no
 // quotas: if the state does not fit, it must find out that its store is full.
-func (j *junk) overQuota(from wire.CellID, record *wire.Record) bool {
-	c := j.c
+func (o *orphanCollector) overQuota(from wire.CellID, record *wire.Record) bool {
+	c := o.c
 	dot, value, _, _ := wire.NextEntry(record.Entries)
 	quota := int(c.config.KeysMax)
 	exhausted := c.store.Written(dot.Actor) >= quota && schema.NamesWriter(record.Name)
 
 	// Anyone can make up writers that are not members, so they share one quota. It ends halfway between KeysMax and the
 	// store's hard limit, which is twice that.
-	crowded := c.store.Len() >= quota+quota/2 && !j.byMember(record.Name, record.Entries)
+	crowded := c.store.Len() >= quota+quota/2 && !o.byMember(record.Name, record.Entries)
 	limited := exhausted || crowded
 	if !limited || c.lifecycle.Phase() == Booting {
 		return false
@@ -80,8 +80,8 @@ func (j *junk) overQuota(from wire.CellID, record *wire.Record) bool {
 }
 
 // byMember reports whether a member has written one of the entries. A status belongs to the cell that it describes.
-func (j *junk) byMember(name, entries []byte) bool {
-	c := j.c
+func (o *orphanCollector) byMember(name, entries []byte) bool {
+	c := o.c
 	if schema.CategoryOf(name) == schema.Status {
 		id, _, _ := schema.HealthKey(string(name))
 		return c.membership.Standing(id) == membership.Member
@@ -98,17 +98,17 @@ func (j *junk) byMember(name, entries []byte) bool {
 	return false
 }
 
-// suspect reports whether a record that has just been merged may have brought junk.
-func (j *junk) suspect(record *wire.Record) bool {
-	if !j.byMember(record.Name, record.Entries) {
+// suspect reports whether a record that has just been merged may have brought orphans.
+func (o *orphanCollector) suspect(record *wire.Record) bool {
+	if !o.byMember(record.Name, record.Entries) {
 		return true
 	}
-	r, found := j.c.store.Get(record.Name)
-	return found && j.bloated(r)
+	r, found := o.c.store.Get(record.Name)
+	return found && o.bloated(r)
 }
 
 // bloated reports whether cells that are not members take more than foreignBytesMax of a register.
-func (j *junk) bloated(r register) bool {
+func (o *orphanCollector) bloated(r register) bool {
 	if len(r.Entries())+len(r.Context()) <= foreignBytesMax {
 		return false
 	}
@@ -118,8 +118,8 @@ func (j *junk) bloated(r register) bool {
 
 	size := 0
 	r.Dots(func(dot wire.Dot, entrySize int) {
-		if j.c.membership.Standing(dot.Actor) != membership.Member {
-			size += j.weight(entrySize)
+		if o.c.membership.Standing(dot.Actor) != membership.Member {
+			size += o.weight(entrySize)
 		}
 	})
 
@@ -128,8 +128,8 @@ func (j *junk) bloated(r register) bool {
 
 // weight returns how much of foreignBytesMax an entry takes with its dot. A large spec must outlive the cell on which it
 // was applied, so it counts as an ordinary one unless there is a flood of large values.
-func (j *junk) weight(entrySize int) int {
-	if j.c.now >= j.largeUntil {
+func (o *orphanCollector) weight(entrySize int) int {
+	if o.c.now >= o.largeUntil {
 		entrySize = min(entrySize, ordinaryEntryMax)
 	}
 
@@ -138,8 +138,8 @@ func (j *junk) weight(entrySize int) int {
 
 // noteLargeValues declares a flood if the large values of unknown signers and of cells that are not members take more
 // than half of foreignBytesMax for each key that the store may hold.
-func (j *junk) noteLargeValues() {
-	c := j.c
+func (o *orphanCollector) noteLargeValues() {
+	c := o.c
 	total := 0
 	c.store.Walk("", func(r register) bool {
 		if len(r.Entries()) <= foreignBytesMax {
@@ -163,14 +163,14 @@ func (j *junk) noteLargeValues() {
 	})
 
 	if total > int(c.config.KeysMax)*foreignBytesMax/2 {
-		j.largeUntil = c.now.Add(floodDuration)
-		j.floodUntil = j.largeUntil
+		o.largeUntil = c.now.Add(floodDuration)
+		o.floodUntil = o.largeUntil
 	}
 }
 
 // trim reduces a bloated register to what members have written. The values of revoked cells stay as far as they fit.
-func (j *junk) trim(name string) {
-	c := j.c
+func (o *orphanCollector) trim(name string) {
+	c := o.c
 	room := foreignBytesMax
 	c.store.KeepDots([]byte(name), func(dot wire.Dot, entrySize int) bool {
 		if c.membership.Standing(dot.Actor) == membership.Member {
@@ -182,35 +182,35 @@ func (j *junk) trim(name string) {
 			return false
 		}
 
-		room -= j.weight(entrySize)
+		room -= o.weight(entrySize)
 		return room >= 0
 	})
 
 	c.changed([]byte(name), change{})
 }
 
-// tick drops the junk if that is due and there is a flood.
-func (j *junk) tick() {
-	c := j.c
-	if !j.ready() {
+// tick drops the orphans if that is due and there is a flood.
+func (o *orphanCollector) tick() {
+	c := o.c
+	if !o.ready() {
 		return
 	}
 
-	j.due = false
-	j.noteLargeValues()
-	names, bloated := j.find()
+	o.due = false
+	o.noteLargeValues()
+	names, bloated := o.find()
 
-	// A bloated register is a flood by itself. Without a flood, the junk stays.
-	if len(names) > junkTolerated || len(bloated) > 0 {
-		j.floodUntil = c.now.Add(floodDuration)
+	// A bloated register is a flood by itself. Without a flood, the orphans stay.
+	if len(names) > orphansTolerated || len(bloated) > 0 {
+		o.floodUntil = c.now.Add(floodDuration)
 	}
-	if len(names)+len(bloated) == 0 || !j.flooded(c.now) {
+	if len(names)+len(bloated) == 0 || !o.flooded(c.now) {
 		return
 	}
 
 	degraded := c.store.Degraded()
 	for _, name := range bloated {
-		j.trim(name)
+		o.trim(name)
 	}
 
 	for _, name := range names {
@@ -223,32 +223,32 @@ func (j *junk) tick() {
 }
 
 // ready also holds for a cell that boots from a full store, which could otherwise never sync.
-func (j *junk) ready() bool {
-	c := j.c
-	return j.due && c.sessions.Idle() && host{c}.HasState()
+func (o *orphanCollector) ready() bool {
+	c := o.c
+	return o.due && c.sessions.Idle() && host{c}.HasState()
 }
 
-// find returns the keys that are junk, and those that are bloated with it. A key that no member has written is junk
+// find returns the keys that are orphans, and those that are bloated with them. A key that no member has written is an orphan
 // unless the allow list depends on it or it is in use.
-func (j *junk) find() (names, bloated []string) {
-	c := j.c
+func (o *orphanCollector) find() (names, bloated []string) {
+	c := o.c
 	var foreign []register       // written by no member
 	volumes := map[string]bool{} // that members have written about
-	full := c.store.Len() >= c.keyLimit() || c.now < j.largeUntil
+	full := c.store.Len() >= c.keyLimit() || c.now < o.largeUntil
 
 	c.store.Walk("", func(r register) bool {
-		if j.bloated(r) {
+		if o.bloated(r) {
 			bloated = append(bloated, string(r.Name()))
 		}
 
 		switch family := schema.FamilyOf(r.Name()).ID; {
 		case family == schema.FamilyTrust:
 			// A statement does not show which cell wrote it, and some refused ones are history that other hosts need.
-			// It is therefore junk only if its signer is unknown and its space is needed.
+			// It is therefore an orphan only if its signer is unknown and its space is needed.
 			if full && c.authority.UnknownSigner(r.Name()) {
 				names = append(names, string(r.Name()))
 			}
-		case !j.byMember(r.Name(), r.Entries()):
+		case !o.byMember(r.Name(), r.Entries()):
 			foreign = append(foreign, r)
 		case family == schema.FamilyVolume:
 			volumes[subjectOf(r.Name())] = true
@@ -265,14 +265,14 @@ func (j *junk) find() (names, bloated []string) {
 	for _, r := range foreign {
 		switch {
 		case needed[string(r.Name())]: // the allow list depends on it
-		case j.inUse(r, volumes):
+		case o.inUse(r, volumes):
 			used = append(used, r)
 		default:
 			names = append(names, string(r.Name()))
 		}
 	}
 
-	return append(names, j.excess(used)...), bloated
+	return append(names, o.excess(used)...), bloated
 }
 
 // excess returns the keys to drop if cells that are not members have filled the store with records that look useful.
@@ -280,15 +280,15 @@ func (j *junk) find() (names, bloated []string) {
 //
 // The records go in groups of one writer and one subject, until the rest fits in a quarter of the key limit. Groups of
 // writers that no revocation names go before those of revoked cells, and large groups before small ones.
-func (j *junk) excess(used []register) (names []string) {
-	c := j.c
+func (o *orphanCollector) excess(used []register) (names []string) {
+	c := o.c
 	keptMax := c.keyLimit() / 4
 
 	// As with other floods, the cell goes on dropping for a while, because its peers offer the records again.
 	if len(used) >= c.keyLimit() {
-		j.excessUntil = c.now.Add(floodDuration)
+		o.excessUntil = c.now.Add(floodDuration)
 	}
-	if c.now >= j.excessUntil {
+	if c.now >= o.excessUntil {
 		return nil
 	}
 
@@ -336,8 +336,8 @@ func subjectOf(name []byte) string {
 
 // inUse reports whether a register matters although no member has written it. volumes holds the names of the volumes
 // that members have written about.
-func (j *junk) inUse(r register, volumes map[string]bool) bool {
-	c := j.c
+func (o *orphanCollector) inUse(r register, volumes map[string]bool) bool {
+	c := o.c
 	name, subject := string(r.Name()), subjectOf(r.Name())
 	id, _ := wire.DecodeCellID(subject)
 	switch family := schema.FamilyOf(r.Name()).ID; {
