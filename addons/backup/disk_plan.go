@@ -228,6 +228,9 @@ func (j *job) origin(c *capture) state {
 	return j.preferred(c, candidates, j.Full)
 }
 
+// newestState is a value for the wantsAnchor argument of preferred.
+const newestState = false
+
 // preferred returns the best of some states whose snapshots a volume has, or the zero value. That is the newest state on the newest
 // checkpoint, unless an anchor is wanted.
 func (j *job) preferred(c *capture, states []state, wantsAnchor bool) state {

@@ -86,7 +86,7 @@ func (j *job) estimate(ctx context.Context, c *capture, from state) (e estimate)
 		e.used = uint64(len(d.used())) * blocks.SegmentSize
 		e.outdated = e.used
 
-		since := j.preferred(c, j.catalog.uploadedStates(c.Name), false)
+		since := j.preferred(c, j.catalog.uploadedStates(c.Name), newestState)
 		switch {
 		case from.in.isUploaded():
 			since = from

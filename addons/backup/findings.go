@@ -159,6 +159,9 @@ func (e *entry) noteDamage(known findings, byID map[string]*entry) {
 
 func hasDamage(e *entry) bool { return len(e.Damaged) > 0 }
 
+// unforced is a value for the insists argument of needsNewBase.
+const unforced = false
+
 // needsNewBase reports whether a volume's next backup must read all its data, because the chain that it would extend is damaged.
 //
 // restic stores equal data once, so a new base can share the damage until an operator has repaired the repository. Once two bases

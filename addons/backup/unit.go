@@ -295,6 +295,9 @@ func (u *unit) setState(state string) {
 // keepsTurn reports whether this host has work in progress between its backups.
 func (u *unit) keepsTurn() bool { return u.uploader.isBusy() || u.isMaintaining.Load() }
 
+// forOtherWork is a value for the isScheduledBackup argument of takeTurn.
+const forOtherWork = false
+
 // takeTurn waits until no other host is working, and reports false if it has given up. The caller must set the state to idle
 // afterwards. Only a scheduled backup waits longer for a host that rests.
 func (u *unit) takeTurn(ctx context.Context, isScheduledBackup bool) (hasTurn bool) {
@@ -414,7 +417,7 @@ func (u *unit) maintain(ctx context.Context) {
 	}
 	var err error
 	if u.holds(hasWork) {
-		isFree := u.takeTurn(ctx, false) && !u.uploader.isBusy()
+		isFree := u.takeTurn(ctx, forOtherWork) && !u.uploader.isBusy()
 		defer u.setState(api.BackupIdle)
 		if !isFree && u.holds((*schedule).postponeMaintenance) {
 			return

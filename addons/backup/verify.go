@@ -149,11 +149,14 @@ func checkHash(rest io.Reader, sum hash.Hash, want string) error {
 // checkImage accepts both forms that writeImage produces: an archive, and a bare module or executable.
 func checkImage(content io.Reader, digest string) error {
 	sum := sha256.New()
-	if checkArchive(io.TeeReader(content, sum), false) == nil {
+	if checkArchive(io.TeeReader(content, sum), withoutBlocks) == nil {
 		return nil
 	}
 	return checkHash(content, sum, digest)
 }
+
+// withoutBlocks is a value for the hasBlocks argument of checkArchive.
+const withoutBlocks = false
 
 // checkArchive fails unless a tar archive is complete. With hasBlocks, it verifies the members that are named by their hashes.
 func checkArchive(content io.Reader, hasBlocks bool) error {

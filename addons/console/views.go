@@ -79,7 +79,7 @@ func (s *server) state(w http.ResponseWriter, r *http.Request) {
 		view.Redundancy = projects.RedundancyOf(snapshot.Status)
 		view.Projects = projects.List(snapshot.Status)
 		for _, c := range snapshot.Status.Conflicts {
-			view.Conflicts = append(view.Conflicts, conflictView{c.Key, c.Digest, valueViews(c.Key, c.Values, false)})
+			view.Conflicts = append(view.Conflicts, conflictView{c.Key, c.Digest, valueViews(c.Key, c.Values, valuesMasked)})
 		}
 		// The raw values are not masked.
 		view.Status = new(*snapshot.Status)
@@ -156,6 +156,9 @@ func specOf(v api.EntryValue) (*workload.Spec, error) {
 	}
 	return workload.Join(head, v.Launch)
 }
+
+// valuesMasked is a value for the reveal argument of valueViews.
+const valuesMasked = false
 
 func valueViews(key string, values []api.EntryValue, reveal bool) (views []valueView) {
 	_, _, isWorkload := workload.SplitKey(key)

@@ -78,7 +78,7 @@ func onUnit(a *client.App, command *cobra.Command, run func(u *Unit, arguments [
 // the first backup are usually consecutive commands.
 func awaitUnits(ctx context.Context, s *client.Session) (status *api.Status, err error) {
 	err = s.Await(ctx, client.Within(startTimeout, func() (_ bool, err error) {
-		status, err = s.Status(false)
+		status, err = s.Status()
 		if err != nil {
 			return false, err
 		}

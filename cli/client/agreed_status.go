@@ -15,7 +15,7 @@ func (a Agreed) Status() *api.Status { return a.status }
 // depends, best by making that choice. With an error, the result is zero.
 func AgreeOnStatus(s *Session, subject string, conclude func(candidate Agreed) any) (Agreed, error) {
 	ask := func(host *Session) (Agreed, error) {
-		reported, err := host.Status(false)
+		reported, err := host.Status()
 		return Agreed{reported}, err
 	}
 

@@ -28,7 +28,7 @@ func (s *Session) ResolveCell(name string) (string, error) {
 	}
 
 	id, err := AgreeNow(s, "the ID of "+name, func(host *Session) (string, error) {
-		status, err := host.Status(false)
+		status, err := host.Status()
 		if err != nil {
 			return "", err
 		}
@@ -67,7 +67,7 @@ func (s *Session) recordedCell(name string) (id string) {
 // CheckCell looks a cell up in the status, and passes it to check. It does not wait for the hosts to agree.
 func (s *Session) CheckCell(id string, check func(api.CellInfo) error) error {
 	return s.CheckNow("cell "+id, func(host *Session) error {
-		status, err := host.Status(false)
+		status, err := host.Status()
 		if err != nil {
 			return err
 		}

@@ -17,7 +17,7 @@ func (a *App) CompleteFirst(names func(*api.Status) []string) cobra.CompletionFu
 
 		var found []cobra.Completion
 		err := a.With(func(s *Session) error {
-			status, err := s.Status(false)
+			status, err := s.Status()
 			if err != nil {
 				return err
 			}

@@ -80,7 +80,7 @@ func (a *App) Dial() (*Session, error) {
 		return nil, err
 	}
 
-	s.catchUpOnce(false)
+	s.catchUpOnce(skipSync)
 	return s, nil
 }
 
@@ -244,11 +244,12 @@ func (s *Session) List(prefix string) ([]string, error) {
 const statusMetrics = 1
 
 // Status returns the cell's view of the cluster.
-func (s *Session) Status(metrics bool) (*api.Status, error) {
-	flags := byte(0)
-	if metrics {
-		flags = statusMetrics
-	}
+func (s *Session) Status() (*api.Status, error) { return s.readStatus(0) }
+
+// StatusWithMetrics is like Status, and includes the cell's metrics.
+func (s *Session) StatusWithMetrics() (*api.Status, error) { return s.readStatus(statusMetrics) }
+
+func (s *Session) readStatus(flags byte) (*api.Status, error) {
 	status, err := api.ReadStatus(s.Call, flags)
 	if err != nil {
 		return status, s.Explain("status", err)
@@ -339,7 +340,7 @@ func (s *Session) keys(name string, project *LocalProject) ([]string, error) {
 
 func (s *Session) projectKeys(project string) ([]string, error) {
 	keys, err := Agree(s, "the workloads of "+project, func(host *Session) (keys []string, err error) {
-		status, err := host.Status(false)
+		status, err := host.Status()
 		for _, w := range status.Workloads {
 			// A workload with the project's own name would have been found by its key.
 			if w.Project == project && NameOf(w.Key) != project {

@@ -205,7 +205,7 @@ func (s *Session) StatusOfPeer(cell string) *api.Status {
 		if peer.Cell() != cell {
 			continue
 		}
-		if status, err := peer.Status(false); err == nil {
+		if status, err := peer.Status(); err == nil {
 			return status
 		}
 	}

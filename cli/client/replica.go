@@ -178,7 +178,7 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 		return nil, nil, err
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return nil, nil, err
 	}

@@ -45,10 +45,10 @@ func (a *App) learnRevocations(target *Context, chosen *link) {
 		return
 	}
 
-	for _, destination := range target.drop(revoked, true) {
+	for _, destination := range target.drop(revoked, CellsRevoked) {
 		a.Talk("warning: %s was revoked, so context %s no longer uses it", destination, target.Name)
 	}
-	_ = a.DropCells(target.Cluster, revoked, true) // if the file is read-only, the next command finds out again
+	_ = a.DropCells(target.Cluster, revoked, CellsRevoked) // if the file is read-only, the next command finds out again
 }
 
 // revocationsAt returns a cell's unverified roster and revocations, or nil.
@@ -79,6 +79,12 @@ func (c *Context) drop(ids []string, areRevoked bool) (dropped []ssh.Destination
 	c.Cells = kept
 	return dropped
 }
+
+// Values for the areRevoked argument of DropCells.
+const (
+	CellsLeft    = false
+	CellsRevoked = true
+)
 
 // DropCells removes the hosts of cells that have left a cluster, or were revoked, from all its contexts.
 func (a *App) DropCells(cluster string, ids []string, areRevoked bool) error {

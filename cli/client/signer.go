@@ -44,7 +44,7 @@ func NewRosterSigner(s *Session) (*Signer, error) {
 
 // VerifyAll is like Verify for all subjects. It asks every host that answers, because an outdated roster has the keys that
 // were removed since.
-func (s *Session) VerifyAll() (*verify.Verified, error) { return s.verify("", true) }
+func (s *Session) VerifyAll() (*verify.Verified, error) { return s.verify("", askAllHosts) }
 
 // Signer returns a signer that has the operator's key.
 func (s *Session) Signer(v *verify.Verified) (*Signer, error) {

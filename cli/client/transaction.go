@@ -129,7 +129,7 @@ func (g *Signer) deliver(update protocol.Update) error {
 
 // explainPause returns the reason why the session's host has not put committed changes into effect.
 func (g *Signer) explainPause() error {
-	status, err := g.Session.Status(false)
+	status, err := g.Session.Status()
 	if err != nil {
 		return fmt.Errorf("deployments are paused on %s, and the reason cannot be read: %w", g.Session.Path, err)
 	}

@@ -111,7 +111,15 @@ func (s *Session) TrustView(prefix string) (*trust.View, error) {
 
 // Verify returns the roster and the statements whose subjects have a prefix. It asks two hosts. Without a root key it
 // returns [ErrNoTrust].
-func (s *Session) Verify(prefix string) (*verify.Verified, error) { return s.verify(prefix, false) }
+func (s *Session) Verify(prefix string) (*verify.Verified, error) {
+	return s.verify(prefix, askEnoughHosts)
+}
+
+// Values for the asksAll argument of verify.
+const (
+	askEnoughHosts = false
+	askAllHosts    = true
+)
 
 func (s *Session) verify(prefix string, asksAll bool) (*verify.Verified, error) {
 	anchor, err := s.anchor()

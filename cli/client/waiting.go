@@ -89,6 +89,9 @@ func (s *Session) CatchUp() (api.CatchUp, error) {
 	return result, understand(reply, &result)
 }
 
+// skipSync is a value for the awaitsSync argument of catchUpOnce.
+const skipSync = false
+
 // catchUpOnce lets the cell catch up, unless it has done so for this command.
 //
 // A cell that has just started answers reads from its saved state. Repeating only the write that it refuses would carry out

@@ -38,7 +38,7 @@ func listCellsCommand(a *client.App) *cobra.Command {
 		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
-				status, err := s.Status(false)
+				status, err := s.Status()
 				if err != nil {
 					return err
 				}
@@ -143,7 +143,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 	a.Data("%s forgotten", cell.ID)
 	a.Result.Add(client.KindCell, cell.ID, "forgotten")
 	volumes.NoteDeparture(a, status.Status(), cell.ID)
-	return a.DropCells(status.Cell.Cluster, []string{cell.ID}, false)
+	return a.DropCells(status.Cell.Cluster, []string{cell.ID}, client.CellsLeft)
 }
 
 // describeReach formats a cell's reachability, which is unknown for dead and departed cells.

@@ -89,14 +89,14 @@ func leaveAndDrop(ctx context.Context, a *client.App, s *client.Session, request
 		return leaveCluster(ctx, a, s, request, drain)
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}
 	if err := leaveCluster(ctx, a, s, request, drain); err != nil {
 		return err
 	}
-	return a.DropCells(status.Cell.Cluster, []string{status.Cell.ID}, false)
+	return a.DropCells(status.Cell.Cluster, []string{status.Cell.ID}, client.CellsLeft)
 }
 
 // leaveCluster asks the daemon to leave and waits for it to exit. It prints progress only after the request is
@@ -168,7 +168,7 @@ func (l *lastCell) look() {
 	}
 	defer s.Close()
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil || len(status.Workloads) == 0 || status.Cell.State == api.PhaseGone {
 		return
 	}

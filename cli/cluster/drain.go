@@ -109,7 +109,7 @@ func setDrained(s *client.Session, name string, drainMode byte) (cellID, host st
 		value = ""
 	}
 
-	status, _ := s.Status(false) // only for the name
+	status, _ := s.Status() // only for the name
 	request := append(binary.BigEndian.AppendUint64(nil, volumes.VolumeCellID(id)), drainMode)
 	err = s.Request(name, api.CodeDrain, request, func() error { return client.Declare(s, "cell."+id+".drain", value) })
 	return id, client.WithHostNames(status, id), err
@@ -147,7 +147,7 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 
 // warnOfLastHost warns if a drain can have no effect yet, because all other hosts are down or drained.
 func warnOfLastHost(s *client.Session, cell, host string) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return
 	}
@@ -284,7 +284,7 @@ func (d *drainWait) readStatus() *api.Status {
 		d.session = s
 	}
 
-	status, err := d.session.Status(false)
+	status, err := d.session.Status()
 	wasLost := d.lost != nil
 	d.lost = err
 	if err != nil {

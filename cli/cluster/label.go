@@ -56,7 +56,7 @@ func label(a *client.App, s *client.Session, name string, changes map[string]str
 		return changeLabels(a, s, name, changes)
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func changeLabels(a *client.App, s *client.Session, name string, changes map[str
 		return err
 	}
 
-	status, _ := s.Status(false) // only for the name
+	status, _ := s.Status() // only for the name
 	a.Data("%s labelled", client.WithHostNames(status, id))
 	a.Result.Add(client.KindCell, id, "labelled")
 	return recordLabels(a, id, changes)

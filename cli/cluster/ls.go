@@ -21,7 +21,7 @@ func ProjectsCommand(a *client.App) *cobra.Command {
 		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
-				status, err := s.Status(false)
+				status, err := s.Status()
 				if err != nil {
 					return err
 				}

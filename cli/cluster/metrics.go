@@ -25,7 +25,7 @@ const (
 )
 
 func printMetrics(a *client.App, s *client.Session) error {
-	status, err := s.Status(true)
+	status, err := s.StatusWithMetrics()
 	if err != nil {
 		return err
 	}

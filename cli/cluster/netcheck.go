@@ -55,7 +55,7 @@ service address.`,
 		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
-				status, err := s.Status(false)
+				status, err := s.Status()
 				if err != nil {
 					return err
 				}
@@ -93,7 +93,7 @@ func peersOf(status *api.Status) []api.CellInfo {
 func (d *NetcheckDocument) addPairs(s *client.Session, own *api.Status) {
 	views := []*api.Status{own}
 	for other := range s.Peers() {
-		if status, err := other.Status(false); err == nil {
+		if status, err := other.Status(); err == nil {
 			views = append(views, status)
 		}
 	}

@@ -50,7 +50,7 @@ func confirmRemoval(a *client.App, status *api.Status, cell string, yes bool) er
 
 // confirmLeave is confirmRemoval for the local cell.
 func confirmLeave(a *client.App, s *client.Session, yes bool) error {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,7 @@ func printMoves(a *client.App, s *client.Session, moves []api.Move) error {
 		return nil
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

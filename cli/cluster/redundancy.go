@@ -51,7 +51,7 @@ func warnOfDistance(ctx context.Context, s *client.Session) {
 
 	// The first measurements are often too long, so only a short one ends the wait.
 	_ = s.Await(ctx, func() (bool, error) {
-		status, err := s.Status(false)
+		status, err := s.Status()
 		if err != nil || len(status.SyncCells) == 0 {
 			return true, nil
 		}

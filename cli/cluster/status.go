@@ -78,7 +78,12 @@ type statusView struct {
 // read returns the status, with only the selected workloads and the alarms that concern them.
 func (v statusView) read(s *client.Session) (*api.Status, error) {
 	if len(v.names) == 0 {
-		status, err := s.Status(v.format == client.FormatJSON)
+		read := s.Status
+		if v.format == client.FormatJSON {
+			read = s.StatusWithMetrics
+		}
+
+		status, err := read()
 		if err == nil {
 			volumes.ExplainSplit(status, s.StatusOfPeer)
 		}

@@ -108,7 +108,7 @@ func (r *policyReview) review(ctx context.Context, st *plan.Step) {
 	r.isBlocked = r.isBlocked || (isCertain && spec.Replicas > 0)
 	for _, need := range hostaccess.Needs(spec) {
 		if need.Keyword == hostaccess.PortMin { // every host publishes the port
-			r.add(need, answers, true)
+			r.add(need, answers, shareIfAllLack)
 		} else {
 			r.add(need, relevant, !spec.IsTiedToHost() && len(relevant) == len(answers))
 		}
@@ -139,6 +139,9 @@ func (v answer) hostName() string {
 	return destination.String()
 }
 
+// shareIfAllLack is a value for the mayShare argument of add.
+const shareIfAllLack = true
+
 // add records a need for the hosts that lack it. With mayShare, a need that all of them lack is recorded for every host.
 func (r *policyReview) add(need hostaccess.Need, answers []answer, mayShare bool) {
 	lacking := slices.DeleteFunc(slices.Clone(answers), func(v answer) bool { return !slices.Contains(v.Lacks, need.Statement()) })
@@ -166,7 +169,7 @@ func (r *policyReview) findOthers() error {
 		return nil
 	}
 
-	status, err := r.session.Status(false)
+	status, err := r.session.Status()
 	if err != nil {
 		return err
 	}

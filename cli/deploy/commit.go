@@ -24,7 +24,7 @@ func Commit(ctx context.Context, s *client.Session, goal plan.Goal, flags Flags)
 		if err != nil {
 			return err
 		}
-		if err := c.Review(flags, false); err != nil {
+		if err := c.Review(flags, AskIfNeeded); err != nil {
 			return err
 		}
 		return c.write()
@@ -50,9 +50,9 @@ func (c *Change) write() error {
 	defer w.close()
 
 	stages := []func() error{
-		func() error { return w.deleteAll(true) },
+		func() error { return w.deleteAll(withSuccessors) },
 		w.writeSteps,
-		func() error { return w.deleteAll(false) },
+		func() error { return w.deleteAll(withoutSuccessors) },
 	}
 	for _, stage := range stages {
 		if err := stage(); err != nil {
@@ -77,6 +77,12 @@ func (w *writer) close() {
 		w.out.Close()
 	}
 }
+
+// Values for the haveSuccessors argument of deleteAll.
+const (
+	withoutSuccessors = false
+	withSuccessors    = true
+)
 
 func (w *writer) deleteAll(haveSuccessors bool) error {
 	for _, d := range w.Deletions {

@@ -32,7 +32,7 @@ func HasEnvironment(s *client.Session, key string, spec *workload.Spec, environm
 // askDigest computes the digest with a key from one host. A false key yields a digest that matches no content at all.
 func askDigest(host *client.Session, d plan.Desired) ([32]byte, error) {
 	if d.Base != [32]byte{} { // only the hosts have that content
-		digest, _, err := sendEnvironment(host, d, false)
+		digest, _, err := sendEnvironment(host, d, digestOnly)
 		return digest, err
 	}
 
@@ -47,6 +47,12 @@ func askDigest(host *client.Session, d plan.Desired) ([32]byte, error) {
 }
 
 var errUndecodable = exit.Errorf(exit.Failed, "cannot decode the daemon's reply\n  Check that colloid and meshd are the same version.")
+
+// Values for the store argument of sendEnvironment.
+const (
+	digestOnly  = false
+	storeOnHost = true
+)
 
 func sendEnvironment(host *client.Session, d plan.Desired, store bool) (digest [32]byte, warning string, err error) {
 	request := api.EnvironmentRequest{Store: store, Key: d.Key, Base: d.Base, Plain: d.Environment}
@@ -68,7 +74,7 @@ func storeEnvironment(s *client.Session, d plan.Desired) error {
 
 	var warning string
 	err := s.Deliver("the secrets of "+d.Name(), func(host *client.Session) error {
-		digest, text, err := sendEnvironment(host, d, true)
+		digest, text, err := sendEnvironment(host, d, storeOnHost)
 		if err == nil && digest != d.Spec.EnvironmentDigest {
 			return exit.Errorf(exit.Failed, "%s: %s has stored its secrets and files under another digest", d.Name(), host.Path)
 		}

@@ -31,7 +31,7 @@ func ProjectOf(key, project string) string { return cmp.Or(project, client.NameO
 
 // FindHistory reads the history of the project that has a name, or else of the named workload's project.
 func FindHistory(s *client.Session, name string) (*History, error) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +166,7 @@ func outcomeOf(status *api.Status, release *api.Release) api.ReleaseOutcome {
 			// Its instances are ready but serve no visitor, so a rollback must not choose it.
 			return api.ReleaseFailed
 		case hasPassed:
-		case rolloutExit(w, true) == exit.NeedsOperator || w.State == api.WorkloadCrashLoop:
+		case rolloutExit(w, afterSettling) == exit.NeedsOperator || w.State == api.WorkloadCrashLoop:
 			return api.ReleaseFailed
 		default:
 			outcome = api.ReleaseUnproven

@@ -58,7 +58,7 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 
 	// However the wait ends, the warnings below name the images that are at risk.
 	_ = s.Await(ctx, func() (bool, error) {
-		status, err := s.Status(false)
+		status, err := s.Status()
 		if err != nil {
 			return false, err
 		}

@@ -30,7 +30,7 @@ func (d *Deployment) begin(ctx context.Context, c *Change) (err error) {
 	d.removed = c.goal.Delete
 	d.Histories = map[string]*History{}
 	d.ids = map[string]string{}
-	d.Status, err = client.AskAny(s, func(host *client.Session) (*api.Status, error) { return host.Status(false) })
+	d.Status, err = client.AskAny(s, func(host *client.Session) (*api.Status, error) { return host.Status() })
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History
 // a migration, and the release's own snapshots would come too late. As for a release, a failure only warns.
 func SnapshotBeforeRun(ctx context.Context, s *client.Session, project string) error {
 	h, err := client.AskAny(s, func(host *client.Session) (*History, error) {
-		status, err := host.Status(false)
+		status, err := host.Status()
 		if err != nil {
 			return nil, err
 		}
@@ -139,13 +139,13 @@ func (d *Deployment) Record(s *client.Session) error {
 		h := d.Histories[project]
 		changes := d.changesOf(h)
 		if len(changes) == 0 && h.Current != nil {
-			noteRelease(s.App, project, *h.Current, false)
+			noteRelease(s.App, project, *h.Current, releaseExisted)
 			continue
 		}
 
 		recorded, err := d.RecordProject(s, h, changes)
 		if err == nil {
-			noteRelease(s.App, project, recorded, true)
+			noteRelease(s.App, project, recorded, releaseIsNew)
 			continue
 		}
 
@@ -159,6 +159,12 @@ func (d *Deployment) Record(s *client.Session) error {
 
 	return nil
 }
+
+// Values for the isNew argument of noteRelease.
+const (
+	releaseExisted = false
+	releaseIsNew   = true
+)
 
 // noteRelease adds a project's release to the command's result. One command can record two, if it first finishes a copy.
 func noteRelease(a *client.App, project string, release api.Release, isNew bool) {
@@ -274,7 +280,7 @@ func (d *Deployment) Finish(ctx context.Context, s *client.Session, flags WaitFl
 
 // waysBack returns the commands that undo a failed release together with its changes to the data.
 func (d *Deployment) waysBack(s *client.Session) (lines []string) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return nil
 	}

@@ -110,6 +110,9 @@ func (c *Change) Validate(key string, value []byte) error {
 	return c.session.Explain(key, c.registers.Validate(key, value))
 }
 
+// NewNotesOnly is a value for the verbose argument of Remarks.
+const NewNotesOnly = false
+
 // Remarks returns the lines of the notes, and then those of the findings that ask. Unless verbose is set, it leaves out the notes
 // about what has been deployed before.
 func (c *Change) Remarks(verbose bool) []string {
@@ -126,6 +129,9 @@ type Flags struct {
 	Seen    string // the digest of a dry run, or ""
 	Format  client.OutputFormat
 }
+
+// AskIfNeeded is a value for the mustAsk argument of Review.
+const AskIfNeeded = false
 
 // Review prints the plan's findings, and asks for confirmation if one of them needs it, or if mustAsk is set.
 func (c *Change) Review(flags Flags, mustAsk bool) error {

@@ -32,7 +32,7 @@ func ShowRollout(ctx context.Context, a *client.App, s *client.Session, name str
 	isConfirmed := false // by a peer, since the rollout was last seen in progress
 	var w *api.WorkloadStatus
 	err = s.Await(ctx, func() (bool, error) {
-		status, err := s.Status(false)
+		status, err := s.Status()
 		if err != nil {
 			return false, err
 		}
@@ -81,7 +81,7 @@ func ShowRollout(ctx context.Context, a *client.App, s *client.Session, name str
 
 // WorkloadStatus returns the status of one workload.
 func WorkloadStatus(s *client.Session, key string) (*api.WorkloadStatus, error) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return nil, err
 	}
@@ -94,6 +94,9 @@ func WorkloadStatus(s *client.Session, key string) (*api.WorkloadStatus, error) 
 
 	return nil, exit.Errorf(exit.Failed, "%s: not found\n  List the workloads with `colloid ps`.", client.NameOf(key))
 }
+
+// afterSettling is a value for the settled argument of rolloutExit.
+const afterSettling = true
 
 // rolloutExit returns the exit status for a workload's state: exit.Failed while the rollout is in progress.
 func rolloutExit(w *api.WorkloadStatus, settled bool) int {

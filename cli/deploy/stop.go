@@ -80,7 +80,7 @@ func confirmStops(ctx context.Context, s *client.Session, steps []*plan.Step) er
 	}
 
 	err := s.Await(ctx, client.Within(stopConfirmation, func() (bool, error) {
-		status, err := s.Status(false)
+		status, err := s.Status()
 		if err != nil {
 			return false, err
 		}

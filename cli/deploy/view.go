@@ -103,7 +103,7 @@ func readRegisters(s *client.Session, goal plan.Goal) (*client.Registers, error)
 
 // viewOf completes a view with the word of one host.
 func (c *Change) viewOf(host *client.Session, view plan.View) (_ *plan.View, err error) {
-	view.Status, err = host.Status(false)
+	view.Status, err = host.Status()
 	if onlyDeletes := len(c.goal.Workloads)+len(c.goal.Edits) == 0; onlyDeletes {
 		// That depends on no status, so no host can block it by withholding one.
 		view.Status = cmp.Or(view.Status, new(api.Status))

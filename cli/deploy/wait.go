@@ -97,7 +97,7 @@ func isComplete(w *api.WorkloadStatus) bool {
 		return true
 	}
 	kind, _, _ := workload.SplitKey(w.Key)
-	return (kind != workload.KindJob || w.Replicas == 0) && rolloutExit(w, true) == exit.OK
+	return (kind != workload.KindJob || w.Replicas == 0) && rolloutExit(w, afterSettling) == exit.OK
 }
 
 // For implements --wait for the given workloads, whichever revisions they have.
@@ -238,7 +238,7 @@ func (w *waiter) noteUnconfirmed() error {
 
 // poll reports progress, and returns the names of the workloads that do not serve yet.
 func (w *waiter) poll(ctx context.Context) (status *api.Status, pending []string, err error) {
-	status, err = w.session.Status(false)
+	status, err = w.session.Status()
 	if err != nil {
 		return nil, nil, err
 	}

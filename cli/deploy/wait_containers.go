@@ -34,7 +34,7 @@ func (w *waiter) awaitContainers(ctx context.Context) error {
 }
 
 func (w *waiter) pollContainers(ctx context.Context, specs map[string]*workload.Spec) (pending []string, err error) {
-	status, err := w.session.Status(false)
+	status, err := w.session.Status()
 	if err != nil {
 		return nil, err
 	}

@@ -25,7 +25,7 @@ func AwaitJob(ctx context.Context, a *client.App, key string, dependencies []wor
 	awaited := make([]progress, len(dependencies))
 	err = a.With(func(s *client.Session) error {
 		return s.Await(ctx, func() (bool, error) {
-			status, err := s.Status(false)
+			status, err := s.Status()
 			if err != nil {
 				return false, err
 			}

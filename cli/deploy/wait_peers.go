@@ -31,7 +31,7 @@ func (w *waiter) servesAccordingTo(host *client.Session) (serves, canTell bool) 
 		return false, false
 	}
 
-	status, err := host.Status(false)
+	status, err := host.Status()
 	if err != nil || status.Cell.Isolated != "" {
 		return false, false
 	}

@@ -46,7 +46,7 @@ func addAdmission(a *client.App, p *launcher.Program, joining bool) error {
 
 // announceWindow warns the operator if a join window is open.
 func announceWindow(a *client.App, s *client.Session) {
-	if status, err := s.Status(false); err == nil && status.Cell.JoinWindow != "" {
+	if status, err := s.Status(); err == nil && status.Cell.JoinWindow != "" {
 		a.Talk("colloid: joining is open to %s.\ncolloid: local users and LAN neighbours can join and read secrets "+
 			"until then; `colloid cluster lock` closes the window", output.Printable(status.Cell.JoinWindow))
 	}

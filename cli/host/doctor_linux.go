@@ -123,7 +123,7 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 	if s, err := a.Dial(); err == nil {
 		defer s.Close()
 
-		if status, err := s.Status(false); err == nil {
+		if status, err := s.Status(); err == nil {
 			host.Running, host.Directory = true, strings.TrimSuffix(status.Cell.StateDirectory, "/meshd")
 			for _, alarm := range status.Alarms {
 				if alarm.Severity == api.Critical && alarm.Reporter == "" {

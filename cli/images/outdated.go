@@ -68,7 +68,7 @@ type tagReport struct {
 }
 
 func checkTags(ctx context.Context, s *client.Session) (*tagReport, error) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return nil, err
 	}

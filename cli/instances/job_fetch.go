@@ -28,7 +28,7 @@ func (f *jobFetch) follow(ctx context.Context, s *client.Session) {
 	defer f.end()
 
 	_ = s.Await(ctx, func() (bool, error) { // the job's own stream reports any failure
-		status, err := s.Status(false)
+		status, err := s.Status()
 		return err != nil || !f.show(status), nil
 	})
 }

@@ -74,7 +74,7 @@ func startedReplicas(s *client.Session, services []string) (all []client.Replica
 		s.App.Announce(project.Name)
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return nil, err
 	}

@@ -148,7 +148,7 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 	}
 	defer t.streams.Close()
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 
 	err = client.Poll(ctx, topInterval, func() (bool, error) {
 		err := t.app.With(func(s *client.Session) (err error) {
-			status, err = s.Status(false)
+			status, err = s.Status()
 			return err
 		})
 		if err != nil {

@@ -123,7 +123,7 @@ func Show(ctx context.Context, a *client.App, f *Follower) (err error) {
 		return err
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

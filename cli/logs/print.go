@@ -82,7 +82,7 @@ func (p *logPrinter) endLine() {
 
 func (p *logPrinter) add(line printedLine) {
 	if !p.gathering {
-		p.print(line, true)
+		p.print(line, wholeLine)
 		return
 	}
 	p.waiting = append(p.waiting, line)
@@ -98,10 +98,13 @@ func (p *logPrinter) flush() {
 	p.gathering, p.started, p.size = false, true, 0
 	slices.SortStableFunc(p.waiting, func(a, b printedLine) int { return int(a.time - b.time) })
 	for _, line := range p.waiting {
-		p.print(line, true)
+		p.print(line, wholeLine)
 	}
 	p.waiting = nil
 }
+
+// wholeLine is a value for the whole argument of print.
+const wholeLine = true
 
 func (p *logPrinter) print(line printedLine, whole bool) {
 	var out bytes.Buffer

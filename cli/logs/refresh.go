@@ -21,7 +21,7 @@ func (f *Follower) refresh() bool {
 	}
 	defer s.Close()
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return false
 	}

@@ -90,7 +90,7 @@ The old certificates are served until the new ones arrive, and are not revoked. 
 func withIngress(a *client.App, run func(*client.Session, *api.Status) error) func(*cobra.Command, []string) error {
 	return func(*cobra.Command, []string) error {
 		return a.With(func(s *client.Session) error {
-			status, err := s.Status(false)
+			status, err := s.Status()
 			if err != nil {
 				return err
 			}

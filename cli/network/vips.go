@@ -35,7 +35,7 @@ clients for each port, and dropped packets for each address.`,
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
-				status, err := s.Status(false)
+				status, err := s.Status()
 				if err != nil {
 					return err
 				}

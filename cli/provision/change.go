@@ -473,7 +473,7 @@ func (c *change) update(ctx context.Context, h *plannedHost) error {
 	}
 	defer session.Close()
 
-	return h.awaitPin(ctx, session, c.file.Root, true)
+	return h.awaitPin(ctx, session, c.file.Root, withRoster)
 }
 
 // save stores the new keys and secrets, the file and the context, in that order. A file that differs from the hosts'

@@ -99,7 +99,7 @@ func (h *plannedHost) giveUpOn(ctx context.Context, original string) error {
 
 	id, _ := hex.DecodeString(original) // the host refuses an invalid one
 	return poll(ctx, failureTimeout, func() error {
-		status, err := session.Status(false)
+		status, err := session.Status()
 		if err != nil {
 			return err
 		}

@@ -165,7 +165,7 @@ func (c *change) awaitCopies(ctx context.Context) (status *api.Status, err error
 		return isAmong(h.entry, c.named) && !slices.Contains(status.SyncCells, h.entry.Cell)
 	}
 	err = c.seed.session.Await(ctx, func() (bool, error) {
-		status, err = c.seed.session.Status(false)
+		status, err = c.seed.session.Status()
 		if err != nil {
 			return false, err
 		}

@@ -280,6 +280,9 @@ func (h *plannedHost) restoreFiles(ctx context.Context, files []*file) {
 	}
 }
 
+// withRoster is a value for the needsRoster argument of awaitPin.
+const withRoster = true
+
 // awaitPin waits until the host's cell has applied its pin and, if needsRoster is set, has that key's roster.
 func (m *machine) awaitPin(ctx context.Context, session *client.Session, root trust.Key, needsRoster bool) error {
 	if root.IsZero() {

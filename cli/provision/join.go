@@ -34,7 +34,7 @@ func findSeed(a *client.App) (*seed, error) {
 		return nil, err
 	}
 
-	status, err := session.Status(false)
+	status, err := session.Status()
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +102,7 @@ func (h newcomer) join(ctx context.Context) error {
 			return cmp.Or(err, fmt.Errorf("the host is %s", hello.State))
 		}
 
-		view, err := s.session.Status(false)
+		view, err := s.session.Status()
 		isAlive := func(c api.CellInfo) bool { return c.ID == id && c.State == api.MemberAlive }
 		if err == nil && !slices.ContainsFunc(view.Cells, isAlive) {
 			err = fmt.Errorf("%s does not see the new host\n  Test the connection with `colloid network check`.", s.session.Path)
@@ -184,7 +184,7 @@ func (h newcomer) connectCell(ctx context.Context) error {
 
 // mayHaveJoined returns false only if the cell says that it is in another cluster.
 func (h newcomer) mayHaveJoined() bool {
-	status, err := h.session.Status(false)
+	status, err := h.session.Status()
 	return err != nil || status.Cell.Cluster == h.change.file.Cluster
 }
 

@@ -253,7 +253,7 @@ func warnOfUnlisted(a *client.App, target *client.Context) {
 	}
 
 	_ = a.With(func(s *client.Session) error { // policy can be changed while the daemons are down
-		status, err := s.Status(false)
+		status, err := s.Status()
 		if count := len(members(status)); count > len(target.Cells) {
 			a.Talk("warning: the cluster has %d hosts, but this command reaches only the %d in context %s\n"+
 				"  List the others with `colloid context set`.", count, len(target.Cells), target.Name)

@@ -394,7 +394,7 @@ func (r *reboot) await(ctx context.Context, h *rebootHost, period time.Duration,
 
 func (r *reboot) measureCopies(ctx context.Context, meter *volumes.Meter, progress *client.Progress) {
 	_ = r.app.With(func(s *client.Session) error { // without an answer, there is no progress
-		status, err := s.Status(false)
+		status, err := s.Status()
 		if err != nil {
 			return err
 		}

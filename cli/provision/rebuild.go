@@ -274,7 +274,7 @@ func (c *change) restore(ctx context.Context, backup string) error {
 	cell := c.backupHost().Cell
 	var status *api.Status
 	err := poll(ctx, startTimeout, func() (err error) {
-		status, err = c.seed.session.Status(false)
+		status, err = c.seed.session.Status()
 		return cmp.Or(err, c.checkRestorable(status, cell))
 	})
 	if err != nil {

@@ -139,7 +139,7 @@ func (c *change) remove(ctx context.Context, r removal) error {
 	}
 
 	err := poll(ctx, failureTimeout, func() error {
-		status, err := c.seed.session.Status(false)
+		status, err := c.seed.session.Status()
 		if err == nil && slices.ContainsFunc(members(status), func(m api.CellInfo) bool { return m.ID == r.cell.ID }) {
 			return fmt.Errorf("%s still counts it as a member\n  See `colloid status`.", c.seed.session.Path)
 		}

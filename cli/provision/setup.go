@@ -272,7 +272,7 @@ func (m *machine) connect() (*client.Session, *api.Status, error) {
 		return nil, nil, err
 	}
 
-	status, err := session.Status(false)
+	status, err := session.Status()
 	if err != nil {
 		session.Close()
 		return nil, nil, err

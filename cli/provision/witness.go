@@ -218,7 +218,7 @@ func awaitWitness(ctx context.Context, a *client.App, id string) error {
 	return a.With(func(s *client.Session) error {
 		var pending []string
 		err := s.Await(ctx, client.Within(witnessTimeout, func() (bool, error) {
-			status, err := s.Status(false)
+			status, err := s.Status()
 			if err != nil {
 				return false, err
 			}

@@ -122,7 +122,7 @@ func FindState(ctx context.Context, s *client.Session, project string, names []s
 
 // findState returns the newest state of some volumes up to c.at. name is that of their project, or of the only volume.
 func (c choice) findState(ctx context.Context, s *client.Session, name string, names []string) (foundState, error) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return foundState{}, err
 	}

@@ -87,7 +87,7 @@ func (c *sessionCluster) write(changes []write) error {
 func (c *sessionCluster) awaitExit(ctx context.Context, keys []string) error {
 	var running, unreachable []string
 	poll := func() (bool, error) {
-		status, err := c.session.Status(false)
+		status, err := c.session.Status()
 		if err != nil {
 			return false, err
 		}
@@ -128,7 +128,7 @@ func (c *sessionCluster) awaitPlacement(ctx context.Context, keys []string) {
 	// The remaining projects start in any case, and their release reports a lost connection.
 	c.session.App.Talk("projects that did not fit on any host at the time of the backup start after the others")
 	err := c.session.Await(ctx, client.Within(placementTimeout, func() (bool, error) {
-		status, err := c.session.Status(false)
+		status, err := c.session.Status()
 		return err == nil && !slices.ContainsFunc(status.Workloads, isPending), err
 	}))
 	if err != nil {
@@ -221,7 +221,7 @@ func (c *sessionCluster) saveOthers(ctx context.Context, p *restorePlan) {
 }
 
 func (c *sessionCluster) findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
-	status, err := c.session.Status(false)
+	status, err := c.session.Status()
 	if err != nil {
 		return volumes.Source{}, false, err
 	}
@@ -286,7 +286,7 @@ func (c *sessionCluster) queue(ctx context.Context, plans []*restorePlan, check 
 			target := p.targetOf(v, c.timeout)
 			target.Check = func() error { return check(p) }
 			try := func() (bool, error) {
-				status, err := c.session.Status(false)
+				status, err := c.session.Status()
 				if err != nil {
 					return false, err
 				}

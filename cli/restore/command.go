@@ -509,7 +509,7 @@ func (r *restoreRun) readCluster() (cluster, error) {
 
 	now := cluster{workloads: registers.Specs()}
 	now.volumes, err = client.Agree(r.session, "the volumes", func(host *client.Session) (map[string]bool, error) {
-		status, err := host.Status(false)
+		status, err := host.Status()
 		if err != nil {
 			return nil, err
 		}
@@ -532,7 +532,7 @@ func (r *restoreRun) confirmDefinitions(b api.Backup, text []byte) error {
 
 	var dissenters []string
 	for host := range r.session.Peers() {
-		status, err := host.Status(false)
+		status, err := host.Status()
 		if err != nil {
 			r.app.TalkOnce("warning: cannot ask %s to confirm the backup: %v", host.Path, err)
 			continue

@@ -150,7 +150,7 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 		return err
 	}
 
-	if err := r.change.Review(c.flags, false); err != nil {
+	if err := r.change.Review(c.flags, deploy.AskIfNeeded); err != nil {
 		return err
 	}
 
@@ -296,7 +296,7 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 	}
 
 	// The snapshots that were just taken have used some space.
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}
@@ -304,7 +304,7 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 		return err
 	}
 
-	if err := r.chooseVolumes(false); err != nil {
+	if err := r.chooseVolumes(refuseGaps); err != nil {
 		return err
 	}
 	if !c.at.IsZero() {

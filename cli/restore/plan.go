@@ -95,7 +95,7 @@ func PlanRestore(s *client.Session, q Restoration) (*Restore, error) {
 		return nil, err
 	}
 
-	r.changes = append(r.changes, r.change.Remarks(false)...)
+	r.changes = append(r.changes, r.change.Remarks(deploy.NewNotesOnly)...)
 	if err := r.chooseVolumes(q.AllowsGaps); err != nil {
 		return nil, err
 	}
@@ -140,7 +140,7 @@ func (r *Restore) noteDiscarded(ctx context.Context, s *client.Session) error {
 
 // choose returns the release whose code belongs to the state. There is none if the present definitions stay.
 func (q Restoration) choose(host *client.Session) (c rollbackChoice, err error) {
-	status, err := host.Status(false)
+	status, err := host.Status()
 	if err != nil {
 		return c, err
 	}
@@ -381,6 +381,9 @@ func (r *Restore) judge(s *client.Session, goal plan.Goal) (err error) {
 func (r *Restore) note(format string, arguments ...any) {
 	r.changes = append(r.changes, strings.Split(output.SafeSprintf(format, arguments...), "\n")...)
 }
+
+// refuseGaps is a value for the allowsGaps argument of chooseVolumes.
+const refuseGaps = false
 
 // chooseVolumes selects the volumes of the state that the revisions which are to run use.
 func (r *Restore) chooseVolumes(allowsGaps bool) error {

@@ -238,7 +238,7 @@ func (p *restorePlan) record(s *client.Session, outcome workload.RestorePhase) (
 		d.Steps = append(d.Steps, &plan.Step{Desired: plan.Desired{Key: key, Spec: specs[key]}, Encoded: encoded, Result: plan.Updated})
 	}
 
-	d.Status, err = s.Status(false)
+	d.Status, err = s.Status()
 	if err != nil {
 		return nil, err
 	}

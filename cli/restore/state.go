@@ -227,7 +227,7 @@ func (e ending) describe(r *Restore) {
 // are left out.
 func ProjectVolumes(s *client.Session, project string) (names []string, err error) {
 	return client.Agree(s, "the volumes of "+project, func(host *client.Session) ([]string, error) {
-		status, err := host.Status(false)
+		status, err := host.Status()
 		if err != nil {
 			return nil, err
 		}

@@ -87,7 +87,7 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 	s.App.Talk("REPLACE the data of volume %s with %v from %s; the current data is %s", v.Name,
 		state.Source, backups.DescribeTime(state.Time), fate)
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,7 @@ func auditLogCommand(a *client.App) *cobra.Command {
 }
 
 func printLedger(s *client.Session, entries []ledger.Entry, observations bool) error {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ type controlSurvey struct {
 }
 
 func surveyControl(s *client.Session, view *trust.Store) (*controlSurvey, error) {
-	local, err := s.Status(false)
+	local, err := s.Status()
 	if err != nil {
 		return nil, err
 	}

@@ -438,7 +438,7 @@ func (e *epochChange) await() error {
 
 		votersMatch := len(survey.voters) == len(survey.Members) && !slices.ContainsFunc(survey.Members, pending)
 		if survey.Quorum && votersMatch && e.CatchUp() == nil {
-			survey.local, err = e.Session.Status(false)
+			survey.local, err = e.Session.Status()
 			if err != nil {
 				return false, err
 			}

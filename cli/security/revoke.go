@@ -138,7 +138,7 @@ type revocationFacts struct {
 // askAboutRevocation asks two hosts. If they disagree, the revocation goes ahead with the word of the session's own.
 func askAboutRevocation(s *client.Session, name, id string) (revocationFacts, error) {
 	facts, err := client.AgreeNow(s, "cell "+id, func(host *client.Session) (facts revocationFacts, err error) {
-		status, err := host.Status(false)
+		status, err := host.Status()
 		if err != nil {
 			return facts, err
 		}
@@ -164,7 +164,7 @@ func askAboutRevocation(s *client.Session, name, id string) (revocationFacts, er
 
 // checkVolumes returns an error if a volume cannot fail over without some cells.
 func checkVolumes(host *client.Session, cells []string) error {
-	status, err := host.Status(false)
+	status, err := host.Status()
 	if err != nil {
 		return err
 	}
@@ -198,7 +198,7 @@ func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFla
 		return exit.Errorf(exit.Usage, "%q names both the revoked cell %s and cell %s\n  Use the cell ID.", name, facts.namesake, id)
 	}
 
-	status, _ := s.Status(false) // only for names and advice
+	status, _ := s.Status() // only for names and advice
 	request := api.RevokeRequest{Cell: id}
 	if !facts.isRevoked || len(facts.dependents) > 0 {
 		request.Keep, err = chooseKept(s, status.Cells, facts.dependents, flags)
@@ -223,7 +223,7 @@ func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFla
 		a.Talk("warning: no member has the ID %s\n  If you meant to expel one, check `colloid cells`.", id)
 	}
 
-	dropErr := a.DropCells(cmp.Or(s.Cluster(), status.Cell.Cluster), out, true)
+	dropErr := a.DropCells(cmp.Or(s.Cluster(), status.Cell.Cluster), out, client.CellsRevoked)
 	reply.Unconfirmed = awaitConfirmations(s, status.Cells, id, reply.Unconfirmed)
 	if flags.format == client.FormatJSON {
 		if err := a.PrintJSON(reply); err != nil {

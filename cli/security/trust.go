@@ -201,7 +201,7 @@ func advisePin(a *client.App, file string, root trust.Key) {
 
 // unsignedState drafts the members, workloads and removed volumes that a host reports before "trust init".
 func unsignedState(g *client.Signer, host *client.Session) (all []*trust.Statement, err error) {
-	status, err := host.Status(false)
+	status, err := host.Status()
 	if err != nil {
 		return nil, err
 	}
@@ -341,7 +341,7 @@ func trustShowCommand(a *client.App) *cobra.Command {
 					output.Printable(o.Name), cmdline.Format("colloid trust rm %s", o.Name))
 			}
 
-			status, err := s.Status(false)
+			status, err := s.Status()
 			if err != nil {
 				return err
 			}

@@ -106,7 +106,7 @@ about the last 5 seconds can be lost, as in a power cut. With write_back=false, 
 		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
-				status, err := s.Status(false)
+				status, err := s.Status()
 				if err != nil {
 					return err
 				}

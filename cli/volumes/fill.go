@@ -115,7 +115,7 @@ func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 
 // fillAvailable handles the pending volumes that it can reach now. obstacle says why another one has to wait.
 func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle string, err error) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return "", err
 	}

@@ -97,7 +97,7 @@ func sessionOn(s *client.Session, name string) (*client.Session, error) {
 		return nil, err
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil || cmp.Or(s.Cell(), status.Cell.ID) == cell {
 		return s, err
 	}
@@ -196,7 +196,7 @@ func (c *Client) fillFromHost(f *Fill) error {
 }
 
 func (c *Client) fillFromHere(f *Fill) error {
-	status, err := c.session.Status(false)
+	status, err := c.session.Status()
 	if err != nil {
 		return err
 	}

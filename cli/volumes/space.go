@@ -28,7 +28,7 @@ type ReplicaUsage struct {
 
 // ShowUsage prints the disk space of each replica.
 func ShowUsage(ctx context.Context, s *client.Session, format client.OutputFormat) error {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

@@ -108,7 +108,7 @@ func volumesWaitingFor(ctx context.Context, s *client.Session, name string) (wai
 		return nil, err
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return nil, err
 	}

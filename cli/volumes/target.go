@@ -105,7 +105,7 @@ func (t Target) with(ctx context.Context, s *client.Session, from Source, work f
 
 	progress := s.App.NewProgress("", t.Timeout)
 	err := s.Await(ctx, func() (bool, error) {
-		status, err := s.Status(false)
+		status, err := s.Status()
 		if err != nil || c.use(status) {
 			return true, err
 		}

@@ -114,7 +114,7 @@ func (t Target) Queue(ctx context.Context, s *client.Session, status *api.Status
 
 // Cancel returns once no backup is on its way to the volume.
 func (t Target) Cancel(ctx context.Context, s *client.Session) error {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

@@ -43,7 +43,7 @@ type Client struct {
 }
 
 func (c *Client) refresh() (err error) {
-	c.status, err = c.session.Status(false)
+	c.status, err = c.session.Status()
 	if err != nil {
 		return err
 	}

@@ -143,7 +143,7 @@ func runBuild(ctx context.Context, a *client.App, b builder.Builder, project *co
 func cellArchitecture(a *client.App) (architecture string, err error) {
 	err = a.With(func(s *client.Session) error {
 		architecture, err = client.Agree(s, "the architecture of "+s.Path, func(host *client.Session) (string, error) {
-			status, err := host.Status(false)
+			status, err := host.Status()
 			for _, cell := range status.Cells {
 				if cell.ID == s.Cell() || (cell.Self && s.Cell() == "") {
 					return cell.Arch, nil

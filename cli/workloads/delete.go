@@ -135,6 +135,9 @@ func (d volumesToDelete) warning(project string) string {
 	return fmt.Sprintf("This deletes %s, and all data and snapshots of %s. It cannot be undone.", project, strings.Join(d.names, ", "))
 }
 
+// unforced is a value for the force argument of deleteData.
+const unforced = false
+
 // deleteData deletes a project, and then the named volumes.
 func deleteData(ctx context.Context, a *client.App, project client.LocalProject, names []string, force bool) error {
 	// Nothing is left that an interrupted restore could save.
@@ -163,7 +166,7 @@ func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
 	defer cancel()
 
 	_ = s.Await(ctx, func() (bool, error) { // the removal has been stored in any case
-		status, err := s.Status(false)
+		status, err := s.Status()
 		if err != nil {
 			return false, err
 		}
@@ -173,7 +176,7 @@ func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
 
 // exclusiveVolumes returns the volumes of a project that no other project uses.
 func exclusiveVolumes(s *client.Session, project client.LocalProject) (d volumesToDelete, err error) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return d, err
 	}

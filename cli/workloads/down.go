@@ -179,5 +179,5 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 			return err
 		}
 	}
-	return deleteData(ctx, a, project, toDelete.names, false)
+	return deleteData(ctx, a, project, toDelete.names, unforced)
 }

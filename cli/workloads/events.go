@@ -100,7 +100,7 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 		return err
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

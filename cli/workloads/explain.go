@@ -46,7 +46,7 @@ func explainWorkload(a *client.App, s *client.Session, name string, format clien
 		return a.PrintJSON(&e)
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}

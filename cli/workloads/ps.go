@@ -125,7 +125,7 @@ func (f psFlags) selected(s *client.Session, names []string) (*api.Status, error
 		return StatusOf(s, deployed)
 	}
 
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil || f.allProjects {
 		return status, err
 	}
@@ -210,7 +210,7 @@ func serviceName(a *client.App, w *api.WorkloadStatus) string {
 
 // StatusOf returns the status with only the named workloads and projects, or with all if names is empty.
 func StatusOf(s *client.Session, names []string) (*api.Status, error) {
-	status, err := s.Status(false)
+	status, err := s.Status()
 	if err != nil || len(names) == 0 {
 		return status, err
 	}

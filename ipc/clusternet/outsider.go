@@ -36,6 +36,12 @@ func IsPublic(address netip.Addr) bool {
 	return !slices.ContainsFunc(Private, func(p netip.Prefix) bool { return p.Contains(address) })
 }
 
+// Values for the ipv6 argument of OutsiderVia.
+const (
+	ForIPv4 = false
+	ForIPv6 = true
+)
+
 // OutsiderVia returns the source with which a cell sends a public client's packets through the tunnel. The backend's cell
 // replaces it with Outsider4 or Outsider6. Of a subnet's two unassigned addresses, IPv4 takes the last for broadcasts, and
 // IPv6 the first for anycast.

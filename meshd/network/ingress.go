@@ -38,7 +38,7 @@ func (c *Controller) localEdgeAddresses(self wire.CellID) []netip.Addr {
 	for _, listener := range c.edgeOn(self).Listeners {
 		switch address := listener.Addr(); {
 		case address.IsUnspecified():
-			return c.addresses(clusternet.Gateway(c.own.Subnet), false)
+			return c.addresses(clusternet.Gateway(c.own.Subnet), onlyIPv4)
 		case address.Is4() && !address.IsLoopback():
 			return []netip.Addr{address}
 		}

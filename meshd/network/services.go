@@ -304,6 +304,12 @@ func openPorts(spec *workload.Spec) (ports []*bpfpb.Port) {
 	return ports
 }
 
+// Values for the ipv6 argument of addresses.
+const (
+	onlyIPv4 = false
+	withIPv6 = true
+)
+
 // addresses returns an IPv4 address, and its IPv6 counterpart if ipv6 is set and this cell has IPv6.
 func (c *Controller) addresses(address uint32, ipv6 bool) []netip.Addr {
 	if ipv6 && c.own.IPv6 {
@@ -365,7 +371,7 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 			// A query's source address, IPv4 or IPv6, identifies the client and thus the names that it may see.
 			// IsOnlyReplica is for containers, because other instances share their cell's gateway address.
 			entry.Clients = append(entry.Clients, dns.Client{
-				Addresses: c.addresses(i.address, true), IsInternal: i.spec.NetworkMode == workload.NetworkInternal,
+				Addresses: c.addresses(i.address, withIPv6), IsInternal: i.spec.NetworkMode == workload.NetworkInternal,
 				IsOnlyReplica: s.spec.Replicas == 1 && !s.spec.EveryCell && i.spec.Runtime == workload.RuntimeOCI,
 			})
 		}

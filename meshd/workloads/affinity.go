@@ -351,7 +351,7 @@ func (ty *tenancy) moveWithLead(view *workloadView, from wire.CellID) wire.CellI
 		return 0
 	}
 
-	leaders := ty.tenants(lead, 0, true)
+	leaders := ty.tenants(lead, 0, desiredRevisions)
 	concernsOnlyLead := ty.views.hasCrashedOn(from, leaders...) || !ty.canHost(cell, 0, leaders)
 	serves := slices.ContainsFunc(services, func(t tenant) bool { return ty.serves(t.view, 0, from) })
 	if concernsOnlyLead && serves {

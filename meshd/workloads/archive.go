@@ -90,6 +90,9 @@ func (a *archive) entry(view *workloadView, instance *schema.EndpointInstance) (
 		schema.AppendCellEndpoint(nil, schema.CellEndpoint{Cell: a.self, Instances: []schema.EndpointInstance{copied}})
 }
 
+// withoutVolumes is a value for the hasVolumes argument of keep.
+const withoutVolumes = false
+
 // keep archives a local instance that has finished, or whose revision has taken over a replica with volumes.
 func (a *archive) keep(view *workloadView, instance *schema.EndpointInstance, hasVolumes bool) {
 	tookOver := hasVolumes && instance.Current

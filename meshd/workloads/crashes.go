@@ -97,7 +97,7 @@ func (h *history) expireCrashMarks(view *workloadView) {
 // HasCrashedOn reports whether a cell has a mark for a user of a replica's volumes.
 func (o *Orchestrator) HasCrashedOn(key string, slot uint16, cell wire.CellID) bool {
 	view := o.views.workloads[key]
-	return view != nil && o.views.hasCrashedOn(cell, o.tenancy.tenants(view, slot, false)...)
+	return view != nil && o.views.hasCrashedOn(cell, o.tenancy.tenants(view, slot, currentRevisions)...)
 }
 
 // hasCrashedOn reports whether a cell has a mark for one of the tenants.

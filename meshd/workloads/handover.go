@@ -62,7 +62,7 @@ func (ty *tenancy) missingInstance(view *workloadView, slot uint16, owner wire.C
 		return nil
 	}
 
-	tenants := ty.tenants(view, slot, false)
+	tenants := ty.tenants(view, slot, currentRevisions)
 	own := slices.IndexFunc(tenants, func(t tenant) bool { return t.view == view })
 	serves := func(t tenant) bool { return !t.spec.Job && ty.serves(t.view, slot, owner) }
 	if own < 0 || !slices.ContainsFunc(tenants, serves) || ty.canHost(cell, slot, tenants[own:own+1]) {

@@ -105,7 +105,7 @@ func (l *layout) accepts(c *placement.Cell, services []tenant) bool {
 		}
 
 		// The jobs that share its volumes have to go with it.
-		if t.view.group != "" && !l.canHost(c, 0, l.tenants(t.view, 0, false)) {
+		if t.view.group != "" && !l.canHost(c, 0, l.tenants(t.view, 0, currentRevisions)) {
 			return false
 		}
 	}

@@ -162,7 +162,7 @@ func (rc *reconciler) recordLasting(view *workloadView) {
 	for cell, record := range view.instances() {
 		isLostRun := record.Finished && record.State == schema.EndpointStopped && record.ExitCode == reconcile.ExitUnknown
 		if cell == rc.self && isLostRun && record.Digest == view.digest {
-			rc.archive.keep(view, record, false)
+			rc.archive.keep(view, record, withoutVolumes)
 		}
 	}
 }

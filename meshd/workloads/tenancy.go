@@ -35,19 +35,19 @@ func (ty *tenancy) hostsFor(key string, slot uint16) []wire.CellID {
 	if view == nil || view.group == "" {
 		return nil
 	}
-	if cells := ty.candidates(view, slot, ty.tenants(view, slot, false)); len(cells) > 0 {
+	if cells := ty.candidates(view, slot, ty.tenants(view, slot, currentRevisions)); len(cells) > 0 {
 		return cells
 	}
 
 	// A current revision that fits nowhere counts as failing, so the replica would be updated.
-	cells := ty.candidates(view, slot, ty.tenants(view, slot, true))
+	cells := ty.candidates(view, slot, ty.tenants(view, slot, desiredRevisions))
 	owner := ty.ownership.dataCell(view, slot)
 	if len(cells) > 0 || owner == 0 || ty.cells.get(owner).Live() {
 		return cells
 	}
 
 	// A job that does not fit must not keep the services down.
-	if services := withoutJobs(ty.tenants(view, slot, false)); len(services) > 0 {
+	if services := withoutJobs(ty.tenants(view, slot, currentRevisions)); len(services) > 0 {
 		return ty.candidates(view, slot, services)
 	}
 
@@ -66,6 +66,12 @@ type tenant struct {
 	needs  schema.Resources
 	isIdle bool // needs a cell that suits it, but no room there
 }
+
+// Values for the desired argument of tenants.
+const (
+	currentRevisions = false
+	desiredRevisions = true
+)
 
 // tenants lists the members of a group that have a replica in a slot. Each has its desired revision if desired is set.
 // Otherwise it has the latest revision with volumes that has taken over the replica, if there is one.
@@ -98,7 +104,7 @@ func (ty *tenancy) tenants(view *workloadView, slot uint16, desired bool) (list 
 // services returns a replica and the services that move with it. Jobs keep no service from failing over.
 func (ty *tenancy) services(view *workloadView, slot uint16) []tenant {
 	if view.group != "" {
-		return withoutJobs(ty.tenants(view, slot, false))
+		return withoutJobs(ty.tenants(view, slot, currentRevisions))
 	}
 	return []tenant{view.asTenant()}
 }
@@ -289,12 +295,12 @@ func (ty *tenancy) accepts(view *workloadView, slot uint16, cell wire.CellID) bo
 	if !c.Live() || c.Closed {
 		return false
 	}
-	return ty.canHost(c, slot, ty.tenants(view, slot, false)) || ty.canHost(c, slot, ty.tenants(view, slot, true))
+	return ty.canHost(c, slot, ty.tenants(view, slot, currentRevisions)) || ty.canHost(c, slot, ty.tenants(view, slot, desiredRevisions))
 }
 
 // destinations returns the cells that would remove the reason why a replica's volumes should leave their owner, best first.
 func (ty *tenancy) destinations(view *workloadView, slot uint16, owner wire.CellID) []wire.CellID {
-	current, desired := ty.tenants(view, slot, false), ty.tenants(view, slot, true)
+	current, desired := ty.tenants(view, slot, currentRevisions), ty.tenants(view, slot, desiredRevisions)
 
 	var cells []wire.CellID
 	switch ty.whyLeave(slot, owner, current, desired) {
@@ -356,7 +362,7 @@ func (ty *tenancy) whyLeave(slot uint16, owner wire.CellID, current, desired []t
 
 // movesForUpdate reports whether a replica leaves the owner of its volumes in order to get the desired revision.
 func (ty *tenancy) movesForUpdate(view *workloadView, slot uint16, owner wire.CellID) bool {
-	return view.isBlocked(slot) && ty.whyLeave(slot, owner, ty.tenants(view, slot, false), ty.tenants(view, slot, true)) == cannotUpdate
+	return view.isBlocked(slot) && ty.whyLeave(slot, owner, ty.tenants(view, slot, currentRevisions), ty.tenants(view, slot, desiredRevisions)) == cannotUpdate
 }
 
 // isDoubledUp reports whether a drain or a failover has left a replica on the cell of a lower one, and it may move again.

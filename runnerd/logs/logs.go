@@ -82,7 +82,7 @@ func Copy(ctx context.Context, directory string, options Options, to Sink) error
 		if len(r.line) == 0 {
 			return nil
 		}
-		return r.flush(false)
+		return r.flush(completeLine)
 	}
 
 	if err := to.Present(); err != nil {
@@ -301,9 +301,9 @@ func (r *reader) read() (int, error) {
 		switch {
 		case i >= 0:
 			taken++
-			err = r.flush(false)
+			err = r.flush(completeLine)
 		case len(r.line) == attach.LineMax:
-			err = r.flush(true)
+			err = r.flush(partialLine)
 		default:
 			err = nil
 		}
@@ -337,6 +337,12 @@ func (r *reader) timeOf(position int64) int64 {
 	return f.milliseconds
 }
 
+// Values for the partial argument of flush.
+const (
+	completeLine = false
+	partialLine  = true
+)
+
 // flush delivers the buffered line. It skips an empty partial line.
 func (r *reader) flush(partial bool) error {
 	if len(r.line) == 0 && partial {
@@ -363,7 +369,7 @@ func (r *reader) follow(ctx context.Context) error {
 		}
 
 		if len(r.line) > 0 && time.Since(r.lineSince) >= partialAfter {
-			if err := r.flush(true); err != nil {
+			if err := r.flush(partialLine); err != nil {
 				return err
 			}
 		}
@@ -394,7 +400,7 @@ func (r *reader) advance() (int, error) {
 	info, err := os.Lstat(filepath.Join(r.directory, shim.FileLog))
 	if err != nil {
 		if _, err := os.Lstat(r.directory); errors.Is(err, fs.ErrNotExist) {
-			return 0, errors.Join(r.flush(true), ErrGone)
+			return 0, errors.Join(r.flush(partialLine), ErrGone)
 		}
 		return 0, nil // mid-rotation, or not created yet
 	}

@@ -110,9 +110,9 @@ func (y *year) playEvent(e drawnEvent) {
 		defer stop()
 	}
 
-	y.judge.Disturb(true)
+	y.judge.BeginFault()
 	e.play(y)
-	y.judge.Disturb(false)
+	y.judge.EndFault()
 
 	y.awaitRecovery()
 	y.result.Measurements["events"]++

@@ -53,17 +53,17 @@ func Run(ctx context.Context, options Options) error {
 		options.Cluster.Helpers = without(options.Cluster.Helpers, "consoled", "controld")
 	}
 	if options.Tour {
-		return runTour(ctx, options, false)
+		return runTour(ctx, options, fullTour)
 	}
 
 	if err := checkMachine(); err != nil {
 		announceTour(err)
-		return runTour(ctx, options, false)
+		return runTour(ctx, options, fullTour)
 	}
 
 	if err := checkKernelAndDisk(); err != nil {
 		announceTour(err)
-		return runTour(ctx, options, true)
+		return runTour(ctx, options, basicTour)
 	}
 
 	if !options.Keep {

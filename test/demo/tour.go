@@ -33,6 +33,12 @@ func (t *tour) say(format string, arguments ...any) {
 	fmt.Printf("%6.1fs  %s\n", time.Since(t.start).Seconds(), fmt.Sprintf(format, arguments...))
 }
 
+// Values for the basic argument of runTour.
+const (
+	fullTour  = false
+	basicTour = true
+)
+
 // runTour plays the tour on a new cluster.
 func runTour(ctx context.Context, options Options, basic bool) error {
 	if err := buildTour(options.Cluster); err != nil {

@@ -253,6 +253,9 @@ func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
 	return space
 }
 
+// leaveReserve is a value for the borrow argument of measureDisk.
+const leaveReserve = false
+
 func (v *volume) measureDisk(borrow bool) replica.DiskSpace {
 	return v.daemon.disk.measure(v, max(1, len(v.daemon.allVolumes())), borrow)
 }

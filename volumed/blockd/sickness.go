@@ -125,6 +125,9 @@ type pauses struct {
 	watched time.Duration // when watch was last called
 }
 
+// diskWorking is a value for the isDiskFailing argument of watchLease.
+const diskWorking = false
+
 // watchLease is called on each step of the volume, and for each new lease. The caller holds the mutex.
 func (v *volume) watchLease(isDiskFailing bool) {
 	p, m := &v.pauses, v.mount

@@ -131,7 +131,7 @@ func (v *volume) handleLocked(event func()) {
 	}
 	if r.Lease() != lease && v.mount != nil {
 		v.mount.extendLease()
-		v.watchLease(false)
+		v.watchLease(diskWorking)
 	}
 }
 
@@ -311,7 +311,7 @@ func (v *volume) open() error {
 	stored := files.store()
 	stored.Image = imageFile{files.wholeImage(), v}
 	v.measureDisk(v.isFull) // a replay that has found the disk full gets the reserve
-	defer v.measureDisk(false)
+	defer v.measureDisk(leaveReserve)
 
 	v.do(func() {
 		var r *replica.Replica

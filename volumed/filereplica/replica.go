@@ -181,11 +181,11 @@ func (r *Replica) Temporary() string { return r.path("tmp", strconv.FormatUint(r
 
 // Note adds an event to the history, unless it repeats the last one.
 func (r *Replica) Note(format string, arguments ...any) {
-	r.addNote(fmt.Sprintf(format, arguments...), false)
+	r.addNote(fmt.Sprintf(format, arguments...), dataComplete)
 }
 
 // NoteProblem is like Note, but makes the command fail that has caused the event.
-func (r *Replica) NoteProblem(text string) { r.addNote(text, true) }
+func (r *Replica) NoteProblem(text string) { r.addNote(text, dataIncomplete) }
 
 // NoteIncomplete is like NoteProblem for the attributes that an import or a restore has dropped.
 func (r *Replica) NoteIncomplete(dropped string) { r.NoteProblem("dropped " + dropped) }
@@ -197,6 +197,12 @@ func (r *Replica) NoteDropped(s *filesnapshot.Snapshot) {
 		r.NoteIncomplete(lost)
 	}
 }
+
+// Values for the incomplete argument of addNote.
+const (
+	dataComplete   = false
+	dataIncomplete = true
+)
 
 func (r *Replica) addNote(text string, incomplete bool) {
 	text = strings.ToValidUTF8(text, "?")

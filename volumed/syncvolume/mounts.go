@@ -67,6 +67,12 @@ func (d *Driver) borrowView(ctx context.Context, request holder.Request, work fu
 	return volume.Borrow(ctx, mountd, request, work)
 }
 
+// Values for the stop argument of withMount.
+const (
+	keepRunning   = false
+	stopWorkloads = true
+)
+
 // withMount borrows the files of a volume that this cell owns. With stop, work gets the volume itself once its workloads have
 // stopped. Otherwise it gets a view, and the workloads keep running.
 func (d *Driver) withMount(ctx context.Context, group string, stop bool, work func(root string) error) error {

@@ -108,7 +108,7 @@ func (d *Driver) serveFiles(conn *volumepb.Conn, q *volumepb.Request) (*volumepb
 
 // listVolumes answers OPERATION_LIST.
 func (d *Driver) listVolumes(group string) (reply *volumepb.Reply, err error) {
-	err = d.withMount(d.host.Context, group, false, func(root string) (err error) {
+	err = d.withMount(d.host.Context, group, keepRunning, func(root string) (err error) {
 		reply, err = archive.ListVolumes(root)
 		if err != nil {
 			return err

@@ -516,7 +516,7 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn, q *volum
 
 // fill adds a volume to a synchronous group. The group's workloads are stopped meanwhile.
 func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
-	return g.driver.withMount(ctx, g.name, true, func(root string) error {
+	return g.driver.withMount(ctx, g.name, stopWorkloads, func(root string) error {
 		tree := root + holder.DraftDirectory
 		if err := archive.CheckFill(q, root); err != nil {
 			return err

@@ -256,7 +256,7 @@ func (g *group) snapshotFor(ctx context.Context, q *volumepb.Request, why filere
 		return g.snapshot(ctx, why)
 	}
 
-	err = g.driver.withMount(ctx, g.name, true, func(string) (err error) {
+	err = g.driver.withMount(ctx, g.name, stopWorkloads, func(string) (err error) {
 		taken, err = g.snapshot(ctx, why)
 		return err
 	})

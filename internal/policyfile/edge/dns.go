@@ -60,10 +60,10 @@ func (d *DNS) setProvider(words []string) error {
 
 		_, err := base64.StdEncoding.DecodeString(d.Secret)
 		if err != nil || !slices.Contains([]string{"hmac-sha256", "hmac-sha512"}, d.Algorithm) {
-			return keyword.Expect(false, providerUsage)
+			return errors.New("expected " + providerUsage)
 		}
 	default:
-		return keyword.Expect(false, providerUsage)
+		return errors.New("expected " + providerUsage)
 	}
 
 	d.Provider = words[0]
@@ -98,7 +98,7 @@ func (p *Policy) setPublicAddresses(words []string) error {
 	for _, word := range words {
 		address, _ := netip.ParseAddr(word)
 		if !address.IsGlobalUnicast() || address.Zone() != "" {
-			return keyword.Expect(false, usage)
+			return errors.New("expected " + usage)
 		}
 		p.PublicAddresses = append(p.PublicAddresses, address.Unmap())
 	}

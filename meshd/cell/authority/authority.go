@@ -252,11 +252,14 @@ func (c *Controller) retry() {
 	for again := true; again; {
 		root, verified := c.trustStore.Root, c.bundles.verified
 		for _, r := range slices.SortedFunc(maps.Values(c.refused), order) {
-			c.add(r.Statement, false)
+			c.add(r.Statement, notFresh)
 		}
 		again = root != c.trustStore.Root || verified != c.bundles.verified
 	}
 }
+
+// notFresh is a value for the fresh argument of add.
+const notFresh = false
 
 // add offers the trust store a statement, and reports whether the trust store changed. A refused statement is kept for retry.
 // fresh is set if the statement has just arrived, and not with a sync; only then is the time of a refusal recorded.
@@ -529,7 +532,7 @@ func (c *Controller) ProvesRevocation(id wire.CellID, statement []byte) bool {
 	if err != nil || s.Subject != trust.PrefixRevoke+id.String() || c.trustStore.Authorize(s) != nil {
 		return false
 	}
-	c.add(s, false)
+	c.add(s, notFresh)
 	return true
 }
 
@@ -701,7 +704,7 @@ func (c *Controller) statementCommand(payload []byte, reply func(controller.Resp
 
 	// A key's workloads may have filled the disk, so it is disabled even if the write fails.
 	if s.Disables() {
-		c.add(s, false)
+		c.add(s, notFresh)
 	}
 
 	c.store(s, func(err error) {

@@ -272,8 +272,13 @@ func (j *Judge) TakeOutages(now time.Time) map[string]Outage {
 	return taken
 }
 
-// Disturb records whether a fault is in place, which justifies any alarm.
-func (j *Judge) Disturb(disturbed bool) {
+// BeginFault records that a fault is in place, which justifies any alarm.
+func (j *Judge) BeginFault() { j.setDisturbed(true) }
+
+// EndFault records that all faults are repaired.
+func (j *Judge) EndFault() { j.setDisturbed(false) }
+
+func (j *Judge) setDisturbed(disturbed bool) {
 	j.mutex.Lock()
 	defer j.mutex.Unlock()
 

@@ -76,18 +76,18 @@ func TestHistories(t *testing.T) {
 			j.Reported(allWell, at(202))
 		}},
 		{"a restore takes minutes", nil, func(j *Judge) {
-			j.Disturb(true)
+			j.BeginFault()
 			j.Answered("pages", at(0), at(0), false)
 			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Key: "spread.web", Restoring: true}}}, at(200))
 			j.Reported(pending, at(205))
 		}},
 		{"a service fails during the restore of another", []Promise{Truthful}, func(j *Judge) {
-			j.Disturb(true)
+			j.BeginFault()
 			j.Answered("pages", at(0), at(0), false)
 			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Key: "stateful.files", Restoring: true}}}, at(200))
 		}},
 		{"the site stays down after a restore", []Promise{Truthful}, func(j *Judge) {
-			j.Disturb(true)
+			j.BeginFault()
 			j.Answered("pages", at(0), at(0), false)
 			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Key: "spread.web", Restoring: true}}}, at(200))
 			j.Reported(allWell, at(201))
@@ -115,10 +115,10 @@ func TestHistories(t *testing.T) {
 			j.Reported(alarmed, at(60))
 		}},
 		{"an alarm clears soon after the repair", nil, func(j *Judge) {
-			j.Disturb(true)
+			j.BeginFault()
 			j.Reported(alarmed, at(0))
 			j.Reported(alarmed, at(100))
-			j.Disturb(false)
+			j.EndFault()
 			j.Reported(alarmed, at(110))
 			j.Reported(allWell, at(120))
 			j.Reported(alarmed, at(200))
