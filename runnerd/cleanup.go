@@ -32,7 +32,10 @@ func (s *Supervisor) release(r backend.Run) {
 // removeGroup removes a run's cgroup, in the background if a process is stuck in it. The next run has another cgroup.
 func (s *Supervisor) removeGroup(r backend.Run) {
 	group := r.GroupPath()
-	if len(group) == 0 || r.Groups.Remove(r.Group) == nil {
+	if len(group) == 0 {
+		return
+	}
+	if err := r.Groups.Remove(r.Group); err == nil {
 		return
 	}
 

@@ -286,8 +286,10 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 	d.updateTrust()
 	d.proxy.SetRoutes(config.Routes)
 	d.followEdges(ctx, config)
+	needsMerge := d.certs.Configure(d.file.Policy(), config)
+
 	var err error
-	if d.certs.Configure(d.file.Policy(), config) || !d.shared {
+	if needsMerge || !d.shared {
 		var all [][]byte
 		if err := client.DoJSON(api.CodeEdgeFetch, nil, &all); err != nil {
 			return err

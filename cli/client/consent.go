@@ -66,7 +66,12 @@ func (a *App) obtainConsent(root, path string, consent Consent) error {
 		return nil
 	}
 
-	if !consent.MayAsk || !a.askOnce("The project in %s wants to use %s, which is outside it. Allow that from now on? [y/N]", root, path) {
+	if !consent.MayAsk {
+		return &ConsentError{Path: path, Root: root}
+	}
+
+	isAllowed := a.askOnce("The project in %s wants to use %s, which is outside it. Allow that from now on? [y/N]", root, path)
+	if !isAllowed {
 		return &ConsentError{Path: path, Root: root}
 	}
 

@@ -127,7 +127,10 @@ func (w *peers) logIn(destination ssh.Destination, arrivals chan<- *Session) {
 }
 
 func (w *peers) admit(s *Session) {
-	if s == nil || w.app.noteID(w.target, s.link.destination, s.Cell()) != nil {
+	if s == nil {
+		return
+	}
+	if err := w.app.noteID(w.target, s.link.destination, s.Cell()); err != nil {
 		return
 	}
 

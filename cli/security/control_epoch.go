@@ -188,8 +188,10 @@ func (e *epochChange) adopt() (err error) {
 	if err != nil {
 		return err
 	}
-	if survey.Quorum && e.CatchUp() == nil {
-		return nil
+	if survey.Quorum {
+		if err := e.CatchUp(); err == nil {
+			return nil
+		}
 	}
 	e.Verified, err = e.Session.VerifyAll()
 	if err != nil {
@@ -437,14 +439,18 @@ func (e *epochChange) await() error {
 		}
 
 		votersMatch := len(survey.voters) == len(survey.Members) && !slices.ContainsFunc(survey.Members, pending)
-		if survey.Quorum && votersMatch && e.CatchUp() == nil {
-			survey.local, err = e.Session.Status()
-			if err != nil {
-				return false, err
-			}
-			return true, survey.print(e.Session.App)
+		if !survey.Quorum || !votersMatch {
+			return false, nil
 		}
-		return false, nil
+		if err := e.CatchUp(); err != nil {
+			return false, nil // the next poll tries again
+		}
+
+		survey.local, err = e.Session.Status()
+		if err != nil {
+			return false, err
+		}
+		return true, survey.print(e.Session.App)
 	}))
 	if !errors.Is(err, client.ErrTimeout) {
 		return err

@@ -54,8 +54,13 @@ func (c *Client) runCheck(label string, request *volumepb.Request) (*volumepb.Re
 
 func (c *Client) checkFileSystem() error {
 	reply, err := c.runCheck("checking", &volumepb.Request{Operation: volumepb.Operation_OPERATION_CHECK})
+	hasLostSectors := false
+	if reply.GetError() != "" {
+		hasLostSectors = c.awaitLostSectors()
+	}
+
 	switch {
-	case reply.GetError() != "" && c.awaitLostSectors():
+	case hasLostSectors:
 		return exit.WithLine(err, "  The volume has lost sectors. Repair it with `"+cmdline.Format("colloid volumes fsck %s --repair", c.Name)+"`.")
 	case err != nil:
 		return err

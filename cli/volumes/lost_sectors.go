@@ -33,7 +33,12 @@ func (e failedExport) Unwrap() error { return e.error }
 func (c *Client) downloadIntact(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
 	request.AcceptDamage = request.AcceptDamage || c.hasAlarm(api.AlarmVolumeSectorsLost)
 	err := c.download(cell, request, label, size, to)
-	if !errors.As(err, new(failedExport)) || request.AcceptDamage || !c.awaitLostSectors() {
+	if !errors.As(err, new(failedExport)) || request.AcceptDamage {
+		return err
+	}
+
+	hasLostSectors := c.awaitLostSectors()
+	if !hasLostSectors {
 		return err
 	}
 

@@ -164,8 +164,9 @@ func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, pre
 	served := map[int]*Client{}
 	for i, name := range volumes {
 		c := clientOf(ctx, s, prefix, name, volumepb.FixTimeout)
+		exists := c.use(status)
 		switch {
-		case !c.use(status) || !c.hasData():
+		case !exists || !c.hasData():
 		case c.Serving:
 			served[i] = c
 		case c.State == api.VolumeUnavailable || c.State == api.VolumeDamaged:

@@ -106,8 +106,11 @@ func (t Target) with(ctx context.Context, s *client.Session, from Source, work f
 	progress := s.App.NewProgress("", t.Timeout)
 	err := s.Await(ctx, func() (bool, error) {
 		status, err := s.Status()
-		if err != nil || c.use(status) {
+		if err != nil {
 			return true, err
+		}
+		if exists := c.use(status); exists {
+			return true, nil
 		}
 		return false, progress.Err()
 	})

@@ -91,7 +91,8 @@ func (c *Client) receive(prepare *volumepb.Request, from Source) (*volumepb.Repl
 func (t Target) Queue(ctx context.Context, s *client.Session, status *api.Status, from Source) (isQueued bool, err error) {
 	c := clientOf(ctx, s, api.VolumeStreamAll, t.Name, permissionTimeout)
 	c.joinsTransfer = true
-	if !c.use(status) || !c.isReady() {
+	exists := c.use(status)
+	if !exists || !c.isReady() {
 		return false, nil
 	}
 
@@ -121,7 +122,8 @@ func (t Target) Cancel(ctx context.Context, s *client.Session) error {
 
 	c := clientOf(ctx, s, api.VolumeStreamAll, t.Name, permissionTimeout)
 	defer c.endTransfer()
-	if !c.use(status) || !c.isTransferring() {
+	exists := c.use(status)
+	if !exists || !c.isTransferring() {
 		return nil
 	}
 

@@ -293,7 +293,10 @@ func (c *Client) writeArchive(id string, stop bool, paths []string, to io.Writer
 
 // hasLeft reports whether a cell that owned the volume is now down, or no longer the owner.
 func (c *Client) hasLeft(owner string) bool {
-	if c.ctx.Err() != nil || c.refresh() != nil {
+	if c.ctx.Err() != nil {
+		return false
+	}
+	if err := c.refresh(); err != nil {
 		return false
 	}
 	return c.Owner != owner || slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == owner && !r.Reachable })

@@ -321,7 +321,12 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(
 		result = attach(job)
 	}
 
-	if f.keep || a.With(func(s *client.Session) error { return deleteJob(ctx, s, d.Key) }) != nil {
+	isDeleted := false
+	if !f.keep {
+		err := a.With(func(s *client.Session) error { return deleteJob(ctx, s, d.Key) })
+		isDeleted = err == nil
+	}
+	if !isDeleted {
 		a.Talk("colloid: the job was not deleted\n  Use `%s`.", cmdline.Format("colloid delete %s", d.Name()))
 	}
 

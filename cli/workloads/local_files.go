@@ -152,7 +152,10 @@ func (l localFiles) changedCopies(service localService) (paths []string) {
 	for _, source := range service.Sources {
 		target := source.Name + source.Path
 		isPart := func(name string) bool { return strings.HasPrefix(plan.SealedPath(name)+"/", target+"/") }
-		if !slices.ContainsFunc(entry.Sealed, isPart) || addSource(l.session.App, l.project.Sources(), local, service.Block, source) != nil {
+		if !slices.ContainsFunc(entry.Sealed, isPart) {
+			continue
+		}
+		if err := addSource(l.session.App, l.project.Sources(), local, service.Block, source); err != nil {
 			continue
 		}
 

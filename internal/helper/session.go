@@ -101,7 +101,13 @@ func (s *Session) end(cause error) {
 
 // announceRestart calls exit once meshd has prepared the cluster, or at once if meshd cannot be asked.
 func (s *Session) announceRestart(exit func()) {
-	if s.current() && s.link.Send(ring.Marshal(ring.Restart, nil)) {
+	if !s.current() {
+		exit()
+		return
+	}
+
+	isSent := s.link.Send(ring.Marshal(ring.Restart, nil))
+	if isSent {
 		s.exit = exit
 	} else {
 		exit()

@@ -211,8 +211,11 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte) {
 	sender := header.Sender
 	// The PONG may answer a join whose seed turns out to be in this cluster already.
-	if header.Type == wire.TypePong && from.IsValid() && c.lifecycle.Reconnected(sender, from, header.Nonce) {
-		return
+	if header.Type == wire.TypePong && from.IsValid() {
+		answersJoin := c.lifecycle.Reconnected(sender, from, header.Nonce)
+		if answersJoin {
+			return
+		}
 	}
 	if c.transport.Consume(from, header, payload) {
 		return

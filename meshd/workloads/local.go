@@ -447,9 +447,12 @@ func (sv *supervisor) command(view *workloadView) {
 		if sentRecently {
 			continue
 		}
-		if action.Kind == reconcile.Start && !sv.secrets.fillEnvironment(&action) {
-			sv.views.bodiless.set(view, true) // it is queued again when secrets and files arrive
-			continue
+		if action.Kind == reconcile.Start {
+			isFilled := sv.secrets.fillEnvironment(&action)
+			if !isFilled {
+				sv.views.bodiless.set(view, true) // it is queued again when secrets and files arrive
+				continue
+			}
 		}
 		if sv.send(view, action) {
 			l.asked, l.routePorts = sv.host.Now(), action.RoutePorts
@@ -504,7 +507,11 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 
 // send hands an action to runnerd. If runnerd cannot take it, the workload is tried again soon.
 func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
-	if sv.helper == nil || !sv.helper.Do(action) {
+	isSent := false
+	if sv.helper != nil {
+		isSent = sv.helper.Do(action)
+	}
+	if !isSent {
 		sv.actionsDelayed++
 		sv.wakeAt(view, sv.host.Now().Add(busyRetry))
 		return false

@@ -235,7 +235,7 @@ var mutants = []mutant{
 	{
 		name:  "thin-headroom-is-only-promised",
 		file:  "volumed/blockd/disk.go",
-		edits: []edit{{" && h.spendHeadroom(disk, bytes)", " && false"}},
+		edits: []edit{{":= h.spendHeadroom(disk, bytes)", ":= false"}},
 		suite: suite{"volumed/blockd", "TestAFullDiskStillGrants"},
 	},
 	{

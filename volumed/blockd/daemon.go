@@ -461,8 +461,11 @@ func (d *Daemon) flush() {
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
 		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")
 	}
-	if !proto.Equal(host, d.sentHost) && d.session.Send(&blockpb.Event{Body: &blockpb.Event_Host{Host: host}}) {
-		d.sentHost = host
+	if !proto.Equal(host, d.sentHost) {
+		isSent := d.session.Send(&blockpb.Event{Body: &blockpb.Event_Host{Host: host}})
+		if isSent {
+			d.sentHost = host
+		}
 	}
 }
 
@@ -495,8 +498,11 @@ func (d *Daemon) forget(v *volume) {
 		d.mutex.Unlock()
 		delete(d.sent, v.group)
 		absent := &blockpb.Event{Body: &blockpb.Event_Status{Status: &blockpb.Status{Group: v.group, Absent: true}}}
-		if d.session != nil && !d.session.Send(absent) {
-			d.session.Close() // the next session starts with a complete list
+		if d.session != nil {
+			isSent := d.session.Send(absent)
+			if !isSent {
+				d.session.Close() // the next session starts with a complete list
+			}
 		}
 	})
 

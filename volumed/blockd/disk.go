@@ -178,8 +178,11 @@ func (h *hostDisk) mayAllocate(v *volume, bytes int64) bool {
 	}
 
 	own := h.withoutReserve(disk)
-	if own.Room(diskbudget.Writes) < bytes && h.spendHeadroom(disk, bytes) {
-		return true
+	if own.Room(diskbudget.Writes) < bytes {
+		isFreed := h.spendHeadroom(disk, bytes)
+		if isFreed {
+			return true
+		}
 	}
 	return own.Free-bytes >= diskbudget.Writes.Of(disk.Total)/2
 }

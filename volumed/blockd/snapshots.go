@@ -138,8 +138,10 @@ func (h *history) take(wanted holder.Snapshot) (holder.Snapshot, error) {
 		hasSamePurpose := s.Label == wanted.Label && s.Reason == wanted.Reason
 		return isUnique && hasSamePurpose && !s.IsUntrusted
 	})
-	if existing >= 0 && isPlain && h.log.Confirm(last.id, time.Now().UnixNano()) != nil {
-		existing = -1 // it has just been evicted
+	if existing >= 0 && isPlain {
+		if err := h.log.Confirm(last.id, time.Now().UnixNano()); err != nil {
+			existing = -1 // it has just been evicted
+		}
 	}
 	if existing >= 0 {
 		// A snapshot that a failover could still take back must not be announced.

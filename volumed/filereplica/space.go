@@ -195,10 +195,11 @@ func (r *Replica) WithRoom(work func() error) error {
 
 		// The next backup then needs a new archive, which is better than no new snapshot.
 		ids, bytes := r.Evictable()
-		if len(ids) == 0 && r.Bookmarks.dropBases() {
-			continue
-		}
 		if len(ids) == 0 {
+			hasDropped := r.Bookmarks.dropBases()
+			if hasDropped {
+				continue
+			}
 			return err
 		}
 

@@ -166,8 +166,10 @@ func fileSystem(path string) int64 {
 
 // MakeRoot creates the root of a tree, as a subvolume on btrfs.
 func MakeRoot(path string) error {
-	if fileSystem(filepath.Dir(path)) == unix.BTRFS_SUPER_MAGIC && btrfsCreate(btrfsSubvolumeCreate, path, 0) == nil {
-		return os.Chmod(path, 0o700)
+	if fileSystem(filepath.Dir(path)) == unix.BTRFS_SUPER_MAGIC {
+		if err := btrfsCreate(btrfsSubvolumeCreate, path, 0); err == nil {
+			return os.Chmod(path, 0o700)
+		}
 	}
 	return os.Mkdir(path, 0o700)
 }

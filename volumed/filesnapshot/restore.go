@@ -310,7 +310,10 @@ func (u *unpacker) open(parent *os.File, name string, e *volumepb.Entry) (*os.Fi
 	}
 
 	from, _, err := u.old.parent(e.Path)
-	if err == nil && unix.Renameat2(fd(from), name, fd(parent), name, unix.RENAME_NOREPLACE) == nil {
+	if err == nil {
+		err = unix.Renameat2(fd(from), name, fd(parent), name, unix.RENAME_NOREPLACE)
+	}
+	if err == nil {
 		file, err := openAt(parent, name, unix.O_WRONLY)
 		return file, have, err
 	}

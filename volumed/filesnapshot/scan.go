@@ -149,10 +149,13 @@ func (s *Scanner) take(ctx context.Context, freeze Freezer) (*Capture, error) {
 	magic := fileSystem(s.root)
 	p := &pass{Scanner: s, Capture: Capture{Time: time.Now(), Method: "copy"}, cacheable: tracksMmap(magic),
 		btrfs: magic == unix.BTRFS_SUPER_MAGIC, links: map[uint64]string{}, kept: map[uint64]*content{}}
-	if s.last != nil && p.walkRoot(ctx, s.root, nil) == nil && p.hash.Sum64() == s.fingerprint {
-		unchanged := *s.last
-		unchanged.Time, unchanged.Pause = p.Time, 0
-		return &unchanged, nil
+	if s.last != nil {
+		err := p.walkRoot(ctx, s.root, nil)
+		if err == nil && p.hash.Sum64() == s.fingerprint {
+			unchanged := *s.last
+			unchanged.Time, unchanged.Pause = p.Time, 0
+			return &unchanged, nil
+		}
 	}
 
 	s.last = nil
@@ -348,7 +351,10 @@ func (p *pass) preload(ctx context.Context, parent *os.File, path string, stat *
 	defer file.Close()
 
 	// Busy files are synced too, because cloning dirty pages would prolong the freeze.
-	if unix.Fdatasync(fd(file)) != nil || !quiet || unchanged(file, stat) != nil {
+	if err := unix.Fdatasync(fd(file)); err != nil {
+		return nil
+	}
+	if !quiet || unchanged(file, stat) != nil {
 		return nil
 	}
 

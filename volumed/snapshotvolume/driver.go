@@ -235,8 +235,11 @@ func (d *Driver) Report(isFirst bool) (isComplete bool) {
 		}
 
 		isNew := !proto.Equal(status, d.sent[name])
-		if isNew && !d.host.Session.Send(&volumepb.Event{Body: &volumepb.Event_Status{Status: status}}) {
-			return false
+		if isNew {
+			isSent := d.host.Session.Send(&volumepb.Event{Body: &volumepb.Event_Status{Status: status}})
+			if !isSent {
+				return false
+			}
 		}
 
 		d.sent[name] = status

@@ -21,8 +21,10 @@ func prepareUndo(r *filereplica.Replica, directory string, bytes int64, take fun
 	}
 
 	reserve := disk.Reserve(d, r.Store.Reserve)
-	if d.Free-reserve < bytes && disk.IsFull(take()) {
-		return volume.ErrNoRoomForUndo
+	if d.Free-reserve < bytes {
+		if err := take(); disk.IsFull(err) {
+			return volume.ErrNoRoomForUndo
+		}
 	}
 
 	r.LowerReserve(d)

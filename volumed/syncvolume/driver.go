@@ -189,8 +189,11 @@ func (d *Driver) Report(isFirst bool) bool {
 		g.mutex.Lock()
 		status := &volumepb.HistoryStatus{Group: name, Problem: g.problem}
 		g.mutex.Unlock()
-		if !proto.Equal(status, g.reported) && d.host.Session.Send(&volumepb.Event{Body: &volumepb.Event_History{History: status}}) {
-			g.reported = status
+		if !proto.Equal(status, g.reported) {
+			isSent := d.host.Session.Send(&volumepb.Event{Body: &volumepb.Event_History{History: status}})
+			if isSent {
+				g.reported = status
+			}
 		}
 	}
 

@@ -150,7 +150,11 @@ func (r *receiver) setOwner(name string, header *tar.Header) {
 	}
 
 	isValid := func(id int) bool { return id >= 0 && id < math.MaxUint32 } // chown ignores the largest value
-	if !isValid(header.Uid) || !isValid(header.Gid) || r.root.Lchown(name, header.Uid, header.Gid) != nil {
+	if !isValid(header.Uid) || !isValid(header.Gid) {
+		r.result.Disowned++
+		return
+	}
+	if err := r.root.Lchown(name, header.Uid, header.Gid); err != nil {
 		r.result.Disowned++
 	}
 }

@@ -483,8 +483,10 @@ func (r *Replica) FinishViewRead(view *store.View, reading *store.Reading) error
 	}
 
 	// Once the extent has changed, the other replicas no longer have the view's version of it.
-	if view.Shares(reading.Bad[0]) && r.awaitRepair(reading.Bad) == ErrRepairing {
-		return ErrRepairing
+	if view.Shares(reading.Bad[0]) {
+		if err := r.awaitRepair(reading.Bad); err == ErrRepairing {
+			return ErrRepairing
+		}
 	}
 
 	return ErrLost

@@ -233,9 +233,15 @@ func (p *Pool) probe(ctx context.Context) error {
 	p.isSuspect = false
 	p.mutex.Unlock()
 
-	if m == nil || (wasWorking && m.checkRefusal(ctx, probeNumber, wrongTag) == nil) {
+	if m == nil {
 		return nil
 	}
+	if wasWorking {
+		if err := m.checkRefusal(ctx, probeNumber, wrongTag); err == nil {
+			return nil
+		}
+	}
+
 	err := m.probe(ctx)
 
 	p.mutex.Lock()
