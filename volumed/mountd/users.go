@@ -169,21 +169,29 @@ func (u *users) current() fence.Order {
 	return u.order
 }
 
-// queryTimeout is how long runnerd's admission waits for blockd. It is at least as long as a short lease.
-const queryTimeout = 2 * time.Second
+// queryTimeout is how long the answer to runnerd waits for blockd.
+const queryTimeout = time.Second
 
-// awaitConfirmation asks blockd whether the device works, if only a long lease is left. runnerd takes a refusal for a pause,
-// in which failed health checks do not count. The caller holds the mutex.
-func (u *users) awaitConfirmation() {
-	isInDoubt := func() bool { return u.working <= fence.Now() && u.order.Lease > fence.Now() }
-	if !isInDoubt() {
-		return
+// orderForRunnerd returns the current order. If only a long lease is left, it asks blockd whether the device works. Without
+// a confirmation the order shows a pause, in which failed health checks do not count.
+func (u *users) orderForRunnerd() fence.Order {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+
+	asked := fence.Now()
+	if u.working <= asked {
+		notify(u.queries)
 	}
-
-	notify(u.queries)
-	for began := time.Now(); isInDoubt() && time.Since(began) < queryTimeout; {
+	for u.working <= asked {
+		if time.Duration(fence.Now()-asked) >= queryTimeout {
+			paused := u.order
+			paused.Freeze = fence.Forever
+			return paused
+		}
 		u.updated.Wait()
 	}
+
+	return u.order
 }
 
 // add admits runnerd while the volume is open, and a shim if runnerd prepared its instance on this very mount.
@@ -193,8 +201,7 @@ func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) b
 
 	admitted := attach.Token == u.order.Token
 	if attach.PID == 0 {
-		u.awaitConfirmation()
-		admitted = u.admit && !u.reserved && u.working > fence.Now()
+		admitted = u.admit && !u.reserved && u.order.Lease > fence.Now()
 	}
 	if admitted {
 		u.shims[conn] = user{attach.PID, wake}
@@ -221,12 +228,14 @@ func (u *users) serve(conn fence.Conn) {
 	}
 
 	go func() {
+		if attach.PID == 0 { // runnerd reads only one order
+			_ = conn.Send(new(u.orderForRunnerd()))
+			return
+		}
+
 		for range wake {
-			// A stopped shim misses some orders, but still counts as a user. runnerd reads only the first order.
+			// A stopped shim misses some orders, but still counts as a user.
 			_ = conn.Send(new(u.current()))
-			if attach.PID == 0 {
-				return
-			}
 		}
 	}()
 

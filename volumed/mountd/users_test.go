@@ -6,7 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/fence"
+	"colloid.net/volumed/holder"
 )
 
 func TestAStalledMountIsKeptOnlyForALiveWorkload(t *testing.T) {
@@ -32,4 +34,33 @@ func TestAStalledMountIsKeptOnlyForALiveWorkload(t *testing.T) {
 	expect("a workload", false)
 	workload.Process.Kill()
 	expect("a killed workload", true)
+}
+
+// A job can finish under a long lease while blockd hangs. runnerd must then get to flush the volume, and not take it for closed.
+func TestASilentBlockdIsAPauseAndNoRefusal(t *testing.T) {
+	testenv.Full(t)
+	directory, u := t.TempDir(), newUsers(1)
+	listener, err := fence.Listen(directory, u.serve)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+
+	poll := func(shortLease int64) { u.update(holder.Order{Lease: fence.Forever, ShortLease: shortLease}, true) }
+	poll(1)
+	go func() {
+		<-u.queries
+		time.Sleep(queryTimeout)
+		poll(1)
+		<-u.queries
+		poll(fence.Forever)
+	}()
+
+	for _, wantsPause := range []bool{true, false} {
+		conn, order, err := fence.Open(directory, "db-0", 0, 0)
+		if err != nil || (order.Freeze > fence.Now()) != wantsPause {
+			t.Fatalf("got %+v and %v, want a pause: %v", order, err, wantsPause)
+		}
+		conn.Close()
+	}
 }
