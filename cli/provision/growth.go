@@ -202,7 +202,12 @@ func copyProgress(status *api.Status) (done, total uint64, isPending bool) {
 		isPending = isPending || (v.State == api.VolumeStarting && v.Owner != "")
 
 		owner := slices.IndexFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == v.Owner && projects.IsCopy(v, r) })
-		if v.Replication != api.ReplicationSync || owner < 0 {
+		if v.Replication != api.ReplicationSync {
+			continue
+		}
+		if owner < 0 {
+			// A follower can report new voters before the owner does, and knows of no replica whether it is current.
+			isPending = isPending || v.State == api.VolumeDegraded
 			continue
 		}
 
