@@ -54,8 +54,8 @@ With --archive the copies keep their numeric owner and group, which usually need
 
 If something cannot be copied, the command copies the rest and exits with status 1. Inside a directory, it cannot
 copy sockets, pipes, devices, hard links, or links that point outside the directory. The status is also 1 if
---archive cannot set an owner. Setuid, setgid and sticky bits, ACLs and extended attributes are never copied, because
-they could grant privileges on the other side. Holes in files are filled with zeros.
+--archive cannot set an owner. ACLs, extended attributes and the setuid and setgid bits of files are never copied,
+because they could grant privileges on the other side. Holes in files are filled with zeros.
 
 SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "colloid exec".`,
 		Example:     "  colloid cp web/0:/etc/nginx nginx-of-web\n  colloid cp fix.conf web/0:/etc/nginx/conf.d",

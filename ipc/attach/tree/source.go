@@ -25,7 +25,7 @@ const (
 type LeftOut struct {
 	Special    int // sockets, pipes and devices
 	Links      int // symlinks that point outside the tree
-	Attributes int // entries that were copied without a setuid, setgid or sticky bit, an ACL or a user attribute
+	Attributes int // entries that were copied without an ACL, a user attribute, or a file's special mode bits
 	HardLinks  int // further names of a file, which were copied as separate files
 }
 
@@ -113,6 +113,7 @@ func (s *sender) entry(name, as string, depth int) error {
 	s.noteIdentity(header, info)
 	switch mode := info.Mode(); {
 	case mode.IsDir():
+		header.Mode |= tarBits(mode)
 		return s.directory(header, name, as, depth)
 	case mode.IsRegular():
 		return s.file(header, name, depth)
@@ -124,6 +125,17 @@ func (s *sender) entry(name, as string, depth int) error {
 
 	s.left.Special++
 	return nil
+}
+
+// tarBits returns the directoryBits of a mode as an archive has them.
+func tarBits(mode fs.FileMode) (bits int64) {
+	if mode&fs.ModeSetgid != 0 {
+		bits |= syscall.S_ISGID
+	}
+	if mode&fs.ModeSticky != 0 {
+		bits |= syscall.S_ISVTX
+	}
+	return bits
 }
 
 // unreadable explains why name cannot be read. For a top-level symlink it includes the target.
@@ -141,7 +153,7 @@ func (s *sender) unreadable(name string, depth int, err error) error {
 // countAttributes notes an open file or directory that has attributes which the archive does not carry.
 func (s *sender) countAttributes(file *os.File) {
 	info, err := file.Stat()
-	special := err == nil && info.Mode()&(fs.ModeSetuid|fs.ModeSetgid|fs.ModeSticky) != 0
+	special := err == nil && !info.IsDir() && info.Mode()&(fs.ModeSetuid|fs.ModeSetgid|fs.ModeSticky) != 0
 	var names [4096]byte
 	size, _ := listAttributes(file, names[:]) // many file systems have none
 

@@ -2,7 +2,7 @@
 // It runs both on the operator's machine and in the instance.
 //
 // All access is confined to an os.Root. Only regular files, directories and symlinks that stay inside the tree are
-// extracted; any other entry type is an error. Setuid, setgid and sticky bits are not preserved, and owners only on request.
+// extracted; any other entry type is an error. Files lose their setuid and setgid bits, and owners are kept only on request.
 //
 // A copy is limited by EntriesMax, BytesMax, DepthMax and NameMax.
 package tree
@@ -62,6 +62,9 @@ const (
 	KeepOwners                  // the same numeric user and group as the originals
 	SenderDecides               // the value that was passed to Send; valid only for Receive
 )
+
+// directoryBits are the special mode bits that a directory keeps. Unlike those of a file, they give no program a privilege.
+const directoryBits = fs.ModeSetgid | fs.ModeSticky
 
 // paxKeepOwner marks the entries of an archive that was sent with KeepOwners.
 const paxKeepOwner = "COLLOID.keep_owner"
@@ -289,7 +292,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 
 		takesAttributes := isNew || r.keepsOwner(header)
 		if err == nil && takesAttributes {
-			r.made = append(r.made, directory{name, mode, header})
+			r.made = append(r.made, directory{name, mode | header.FileInfo().Mode()&directoryBits, header})
 		}
 
 		return err

@@ -71,6 +71,7 @@ func TestTreeRoundTrip(t *testing.T) {
 	}
 
 	os.Chmod(filepath.Join(from, "d/a"), 0o755|fs.ModeSetuid)
+	os.Chmod(filepath.Join(from, "d/e"), 0o755|fs.ModeSetgid|fs.ModeSticky)
 	os.Symlink("e/b", filepath.Join(from, "d/link"))
 	os.Symlink("/etc/passwd", filepath.Join(from, "d/out"))
 	os.Symlink("../../x", filepath.Join(from, "d/up"))
@@ -88,7 +89,7 @@ func TestTreeRoundTrip(t *testing.T) {
 		t.Fatal(result, err)
 	}
 
-	want := []string{"new drwxr-xr-x", "new/a -rwxr-xr-x A", "new/e drwxr-xr-x", "new/e/b -rw-r----- B", "new/link Lrwxrwxrwx e/b"}
+	want := []string{"new drwxr-xr-x", "new/a -rwxr-xr-x A", "new/e dgtrwxr-xr-x", "new/e/b -rw-r----- B", "new/link Lrwxrwxrwx e/b"}
 	if got := listing(t, to)[1:]; !slices.Equal(got, want) {
 		t.Fatalf("%q", got)
 	}
