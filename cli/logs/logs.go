@@ -66,6 +66,7 @@ type Follower struct {
 
 	app        *client.App
 	keys       []string // of the workloads
+	deployed   []string // the keys of all workloads in the cluster, when keys was last updated
 	name       string   // of the workload or project, for messages
 	streams    *client.Multiplexer
 	sources    map[client.Instance]*source

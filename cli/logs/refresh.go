@@ -34,6 +34,7 @@ func (f *Follower) refresh() bool {
 		f.say("reconnected to the daemon")
 	}
 
+	f.addNewWorkloads(s, status)
 	exists := slices.ContainsFunc(f.keys, func(key string) bool { return client.FindWorkload(status, key) != nil })
 	if !exists && status.Cell.Authoritative {
 		f.say("%s was deleted", f.name)
@@ -50,6 +51,27 @@ func (f *Follower) refresh() bool {
 		return !isOver && slices.Contains(f.keys, w.Key)
 	})
 	return hadExited && f.haveExited && f.allPresent()
+}
+
+// addNewWorkloads follows the services that a selected project has gained since the command began.
+func (f *Follower) addNewWorkloads(s *client.Session, status *api.Status) {
+	var deployed []string
+	for _, w := range status.Workloads {
+		deployed = append(deployed, w.Key)
+	}
+	if f.chain != nil || slices.Equal(deployed, f.deployed) {
+		return
+	}
+
+	keys, err := s.Select(f.Names)
+	if err != nil {
+		return // a named workload was deleted, or the next refresh reaches the host
+	}
+
+	f.deployed = deployed
+	f.keys = append(f.keys, keys...)
+	slices.Sort(f.keys)
+	f.keys = slices.Compact(f.keys)
 }
 
 // wanted returns the replicas to follow.
