@@ -177,3 +177,23 @@ func TestExecWithoutAKeyAdvisesAConfinedOne(t *testing.T) {
 	h.variables[client.EnvironmentOperatorKey] = "missing.key"
 	h.expect("exec -T db dump", exit.Usage, "keygen", "'operator NAME KEY shop-*'")
 }
+
+func TestAKeyOutsideTheRosterGetsAdvice(t *testing.T) {
+	h := newHabits(t, "")
+	h.variables[client.EnvironmentOperatorKey] = "cron.key"
+	h.expect("trust operator keygen", exit.OK)
+
+	for _, line := range []string{"stop", "restart web", "up -d --force-recreate", "down -v"} {
+		h.expect(line, exit.Failed, "not in the roster", "colloid trust add NAME ", "--prefix")
+	}
+}
+
+func TestStartIncludesStoppedDependencies(t *testing.T) {
+	h := newHabits(t, "depends_on: [web]")
+	h.expect("stop", exit.OK)
+	h.expectWithout("start web", "shop-db")
+	h.expectWithout("start db", "shop-web")
+
+	h.expect("stop", exit.OK)
+	h.expect("start db", exit.OK, "shop-web starting", "shop-db starting")
+}

@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/cli/verify"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
@@ -87,9 +88,21 @@ func (g *Signer) Sign(s *trust.Statement) error {
 		err = g.Authorize(s)
 	}
 	if err != nil {
-		return exit.Errorf(exit.Failed, "%s: not authorized: %v", s.Subject, err)
+		return g.notAuthorized(s.Subject, err)
 	}
 	return nil
+}
+
+// notAuthorized returns the error for a change that the roster does not allow.
+func (g *Signer) notAuthorized(subject string, cause error) error {
+	key := trust.PublicKey(g.Key)
+	if _, isListed := g.Entry(key); isListed || g.Epoch == 0 {
+		return exit.Errorf(exit.Failed, "%s: not authorized: %w", subject, cause)
+	}
+
+	return exit.Errorf(exit.Failed, "%s: not authorized: %w\n  To let this key change one project, have an admin run `%s`.\n"+
+		"  If you have another key, set %s to its file.",
+		subject, cause, cmdline.Format("colloid trust add NAME %s --prefix PROJECT-", key), EnvironmentOperatorKey)
 }
 
 // Store signs the statements that are drafts, and then stores all of them in order.

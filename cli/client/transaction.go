@@ -177,7 +177,7 @@ func (t *transaction) add(c Change) (err error) {
 
 func (g *Signer) authorizeChange(key string, value []byte) error {
 	if err := g.AuthorizeChange(trust.PublicKey(g.Key), key, value); err != nil {
-		return exit.Errorf(exit.Failed, "%s: not authorized: %w", NameOf(key), err)
+		return g.notAuthorized(NameOf(key), err)
 	}
 	return nil
 }

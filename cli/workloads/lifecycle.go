@@ -166,10 +166,49 @@ func act(ctx context.Context, a *client.App, action plan.Action, names []string,
 			return stop(ctx, s, action, keys, wait)
 		}
 
+		if action == plan.Start {
+			keys, err = withStoppedDependencies(s, keys)
+			if err != nil {
+				return err
+			}
+		}
+
 		WarnOfLocalFiles(s, keys, nil)
 		_, err = deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(action, keys)}, deploy.Flags{Wait: wait})
 		return err
 	})
+}
+
+// withStoppedDependencies adds the stopped services of the same project on which some Compose services depend, directly or not.
+func withStoppedDependencies(s *client.Session, keys []string) ([]string, error) {
+	registers, err := s.ReadAll()
+	if err != nil {
+		return nil, err
+	}
+
+	specs := registers.Specs()
+	needed := slices.Clone(keys)
+	for i := 0; i < len(needed); i++ {
+		spec := specs[needed[i]]
+		if spec == nil || !spec.DockerCompatible {
+			continue
+		}
+
+		for _, d := range spec.DependsOn {
+			key := deploy.KeyOf(specs, d.Name)
+			isMember := specs[key] != nil && specs[key].Project == spec.Project
+			isWanted := !d.Optional || s.App.IsEnabled(key)
+			if !isMember || !isWanted || slices.Contains(needed, key) {
+				continue
+			}
+
+			needed = append(needed, key)
+			if specs[key].StoppedReplicas > 0 {
+				keys = append(keys, key)
+			}
+		}
+	}
+	return keys, nil
 }
 
 // StopCommand returns `colloid stop`.
@@ -215,7 +254,7 @@ func StartCommand(a *client.App) *cobra.Command {
 		Use:   "start [SERVICE|PROJECT...]",
 		Short: "Start services that were stopped",
 		Long: `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again,
-and so does a job that has failed, or a stopped job of a Compose file.` + lifecycleHelp,
+and so does a job that has failed, or a stopped job of a Compose file. A Compose service's stopped dependencies start too.` + lifecycleHelp,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			return act(command.Context(), a, plan.Start, names, wait)

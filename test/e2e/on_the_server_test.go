@@ -64,7 +64,10 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(server, "colloid cluster policy add runnerd '"+line+" shop-*'; sed s/shop.test/blog.test/ compose.yaml | colloid -f - -p blog up -d")
 	says(second, dump, "current")
 	says(second, "! colloid -p blog exec db true", "confines")
-	says(second, "! colloid -p shop stop", "roster")
+
+	const fillIn = `sed -n 's/.*\(colloid trust add\) NAME \(.*\)PROJECT-.*/\1 cron \2shop-/p'`
+	says(server, f.on(second, "colloid -p shop stop 2>&1 | "+fillIn))
+	says(second, "colloid -p shop restart; ! colloid -p blog stop", "shop-db restarting", "not authorized")
 
 	says(server, "colloid delete -p shop; "+documentedBlock(t, "../../docs/guides/from-docker.md", "   colloid volumes export shop-data-0")+
 		"cat data/index.html", "current")
