@@ -174,12 +174,6 @@ func (o *Orchestrator) viewWorkload(key string) {
 		dots = register.DotDigest()
 	}
 
-	// An edit is left to settle before it takes effect, so that a concurrent one can surface first. A new workload waits
-	// only if it is stateful, because the record of its volume's owner may arrive just after it.
-	mustSettle := existed || strings.HasPrefix(key, schema.PrefixStateful)
-	if dots != view.dots && mustSettle {
-		view.edited(o.host.Now())
-	}
 	if exists != existed {
 		o.views.keys = nil // workloadKeys rebuilds the list
 	}
@@ -197,6 +191,7 @@ func (o *Orchestrator) viewWorkload(key string) {
 		view.replaced = revision{view.wanted, view.wantedRaw, view.wantedDigest}
 	}
 
+	isEdited, previous := dots != view.dots, view.wanted
 	view.dots = dots
 	view.forgetWanted()
 	if exists {
@@ -206,9 +201,31 @@ func (o *Orchestrator) viewWorkload(key string) {
 		delete(o.views.workloads, key)
 	}
 
+	// An edit is left to settle before it takes effect, so that a concurrent one can surface first. A new workload waits
+	// only if it is stateful, because the record of its volume's owner may arrive just after it.
+	mustSettle := existed || strings.HasPrefix(key, schema.PrefixStateful)
+	if isEdited && mustSettle && !o.isSettledAtOnce(previous, view.wanted) {
+		view.edited(o.host.Now())
+	}
+
 	view.readRestore()
 	o.views.restoring.set(view, view.restoring != nil)
 	o.rollouts.applyRollout(view)
+}
+
+// isSettledAtOnce reports whether an edit only stops, starts, scales or restarts a workload on the only host. No concurrent edit
+// can surface there. Other edits may belong with changes of other keys, such as a deletion or the steps of a restore.
+func (o *Orchestrator) isSettledAtOnce(before, after *workload.Spec) bool {
+	if before == nil || after == nil || before.IsBeingRestored() || after.IsBeingRestored() {
+		return false
+	}
+
+	for m := range o.host.Members() {
+		if m.ID != o.host.Self().ID {
+			return false
+		}
+	}
+	return workload.SameDefinition(before, after)
 }
 
 // forgetWanted clears everything that was derived from the operator's previous write.

@@ -121,3 +121,14 @@ func TestDependencies_ANewContainerHasNoProbationToAwait(t *testing.T) {
 	s.release("spread.app", "/bin/a", 5*time.Second, recreate, dependingOn(d))
 	s.expectImages("spread.app", "/bin/a", "/bin/a")
 }
+
+// `down` stops a chain of services one by one, so each delay counts several times.
+func TestDependencies_OnlyALoneHostStopsAServiceAtOnce(t *testing.T) {
+	t.Parallel()
+	for hosts, running := range map[int][]string{1: nil, 2: {"/bin/a"}} {
+		s := newSite(t, hosts, Machine{})
+		s.release("spread.db", "/bin/a", 30*time.Second)
+		s.release("spread.db", "/bin/a", 600*time.Millisecond, func(w *workload.Spec) { w.Replicas = 0 })
+		s.expectImages("spread.db", running...)
+	}
+}
