@@ -48,7 +48,7 @@ type Side struct {
 	InNetwork func(func() error) error
 }
 
-const scriptTimeout = 10 * time.Minute
+const scriptTimeout = 20 * time.Minute
 
 // Run runs a project's script, and returns its cases and the messages of its commands.
 func (s Side) Run(t testing.TB, project string) (cases, messages string) {
@@ -180,7 +180,7 @@ func Images(t testing.TB) map[string]v1.Image {
 func parseCases(output string) map[string]string {
 	cases := map[string]string{}
 	for line := range strings.Lines(output) {
-		name, value, _ := strings.Cut(line, ":")
+		name, value, _ := strings.Cut(line, ": ")
 		cases[name] = strings.TrimSpace(value)
 	}
 

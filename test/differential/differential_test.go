@@ -1,15 +1,18 @@
 package differential
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/dockerd"
 )
 
@@ -20,13 +23,18 @@ func TestRecordingsMatchDocker(t *testing.T) {
 	dockerd.Needs(t)
 	hostPaths := HostPaths(t)
 	engine := dockerd.Start(t)
+	registry := startRegistry(t, engine)
 	for name, image := range Images(t) {
-		engine.Load(t, name, image)
+		registry.Push(t, name, image)
+		engine.Run(t, "pull", registry.Host+"/"+name)
 	}
 
 	docker := Side{
-		Environment: []string{"COMPOSE=docker compose", "IMAGES=", "HOST_PATHS=" + hostPaths, "HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin"},
-		InNetwork:   engine.InNetwork,
+		Environment: []string{
+			"COMPOSE=docker-compose", "IMAGES=" + registry.Host + "/", "HOST_PATHS=" + hostPaths,
+			"HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin",
+		},
+		InNetwork: engine.InNetwork,
 	}
 
 	for _, project := range Projects(t) {
@@ -40,6 +48,23 @@ func TestRecordingsMatchDocker(t *testing.T) {
 			expectFile(t, dataPath(t, project+".out"), output, "make test-docker REWRITE=1")
 		})
 	}
+}
+
+// startRegistry starts a registry on the engine's loopback address, where Docker accepts any certificate.
+func startRegistry(t *testing.T, engine *dockerd.Engine) *imagetest.Registry {
+	var listener net.Listener
+	check(t, engine.InNetwork(func() (err error) {
+		listener, err = net.Listen("tcp", "127.0.0.1:0")
+		return err
+	}))
+
+	return imagetest.NewRegistryOn(t, listener, func(ctx context.Context, kind, address string) (conn net.Conn, err error) {
+		err = engine.InNetwork(func() error {
+			conn, err = new(net.Dialer).DialContext(ctx, kind, address)
+			return err
+		})
+		return conn, err
+	})
 }
 
 const (

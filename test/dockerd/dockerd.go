@@ -40,6 +40,7 @@ const (
 // Engine is a running dockerd. It is killed with its containers when the test ends.
 type Engine struct {
 	// Bin is a directory with the client, docker. It talks to this engine and has the compose plugin.
+	// docker-compose runs that plugin directly, with one process instead of three.
 	Bin string
 	// InNetwork calls a function in the engine's network namespace, where its published ports are.
 	InNetwork func(func() error) error
@@ -176,11 +177,13 @@ func (e *Engine) installClient(t testing.TB) {
 	check(t, os.Mkdir(plugins, 0o755))
 	check(t, os.Symlink(composePath(), filepath.Join(plugins, "docker-compose")))
 
-	script := "#!/bin/sh\n" +
-		"export DOCKER_CONFIG=" + e.directory + " DOCKER_HOST=unix://" + e.directory + "/socket\n" +
-		"exec " + clientPath + " \"$@\"\n"
 	check(t, os.Mkdir(e.Bin, 0o755))
-	check(t, os.WriteFile(filepath.Join(e.Bin, "docker"), []byte(script), 0o755))
+	for _, program := range []string{clientPath, composePath()} {
+		script := "#!/bin/sh\n" +
+			"export DOCKER_CONFIG=" + e.directory + " DOCKER_HOST=unix://" + e.directory + "/socket\n" +
+			"exec " + program + " \"$@\"\n"
+		check(t, os.WriteFile(filepath.Join(e.Bin, filepath.Base(program)), []byte(script), 0o755))
+	}
 }
 
 // composePath returns the Compose v2 binary of .ci/install or of the system, or "".

@@ -2,8 +2,6 @@ package e2e
 
 import (
 	"fmt"
-	"os"
-	"strings"
 	"testing"
 
 	"colloid.net/internal/testenv"
@@ -20,51 +18,6 @@ func startWithBox(t *testing.T, project string) remoteFixture {
 	f := remoteFixture{n.signedOperator(""), n}
 	f.write("compose.yaml", fmt.Sprintf(project, n.in("box:1")))
 	return f
-}
-
-const tickingProject = `name: shop
-x-box: &box {image: %q, stop_signal: SIGKILL, command: 'sh -c "while echo tick; do sleep 1; done"', deploy: {update_config: {monitor: 1s}}}
-services:
-  db: {<<: *box, volumes: ["data:/owned"]}
-  cache: {<<: *box}
-  web: {<<: *box, depends_on: [db], volumes: ["uploads:/seed"]}
-  proxy: {<<: *box, ports: ["8080:80/udp"]}
-  setup: {<<: *box, command: echo prepared, profiles: [setup]}
-volumes: {data: {}, uploads: {}}
-`
-
-func TestCommandLinesOfPublishedInstructions(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	f := startWithBox(t, tickingProject)
-	f.write("extra.yaml", "services: {web: {environment: {EXTRA: 1}}}")
-	f.shell("echo rows >dump; echo echo scripted >script; mkdir data; touch other.env data/file")
-
-	first := f.shell("colloid up -d 2>&1")
-	t.Logf("the first up printed %d lines:\n%s", strings.Count(first, "\n"), first)
-
-	text, err := os.ReadFile("testdata/compose_lines.txt")
-	f.check(err)
-	for line := range strings.Lines(string(text)) {
-		command, want, isCase := strings.Cut(strings.TrimSpace(line), " => ")
-		reason, isRefused := strings.CutPrefix(want, "refused: ")
-		switch {
-		case !isCase:
-		case isRefused:
-			f.expect(2, "colloid "+command, reason)
-		case want == "follows":
-			f.shell("(colloid "+command+" || true) | grep -m1 tick", "tick")
-		default:
-			f.shell("colloid "+command, want)
-		}
-
-		if strings.HasSuffix(want, "stopping") {
-			f.shell("colloid up -d")
-			f.until("colloid logs web", "tick")
-		}
-	}
-
-	f.shell("colloid down -v --yes", "shop-data-0 removed")
 }
 
 const configuredProject = `name: shop

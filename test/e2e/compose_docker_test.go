@@ -38,10 +38,6 @@ func TestSameAsDocker(t *testing.T) {
 
 	for _, project := range differential.Projects(t) {
 		t.Run(project, func(t *testing.T) {
-			if project == "deploy" || project == "large" || project == "dependencies" {
-				testenv.Soak(t)
-			}
-
 			t.Parallel()
 			colloid.Compare(t, project)
 		})

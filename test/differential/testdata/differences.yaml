@@ -264,10 +264,6 @@ a script that resets a data directory:
   result: announced
   colloid: "exit 0 rows"
   text: "does not exist, but its volume backups-data keeps its data"
-start of a service whose dependency is stopped:
-  result: refused
-  colloid: "no"
-  text: "it would wait for upgrades-db, which is stopped"
 logs after down:
   result: intended
   colloid: "yes"
@@ -276,7 +272,23 @@ ps -a after down:
   result: intended
   colloid: "yes"
   text: "The project stays in the cluster, so its services are listed as exited"
-cp of a directory with the setgid bit:
-  result: announced
-  colloid: "no"
-  text: "the copy is incomplete"
+line 14, down --remove-orphans --volumes:
+  result: refused
+  colloid: "exit 2 [db proxy web] extra"
+  text: "To confirm without a terminal, use --yes"
+line 35, --profile=setup down -v:
+  result: refused
+  colloid: "exit 2 [db proxy web]"
+  text: "To confirm without a terminal, use --yes"
+line 54, down -v --rmi all --remove-orphans:
+  result: refused
+  colloid: "exit 2 [db proxy web] extra"
+  text: "The hosts remove unused images by themselves"
+line 77, rm db:
+  result: refused
+  colloid: "exit 2 [db proxy web]"
+  text: "discards a service's containers"
+line 95, run --rm --no-deps -v data:/data -v $PWD:/backup web true:
+  result: refused
+  colloid: "exit 2 [db proxy web]"
+  text: "The container runs on a host, which lacks this machine's files"

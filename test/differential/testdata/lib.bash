@@ -1,5 +1,5 @@
 # The verbs of a project's script. It runs in an empty directory with the project's name. $COMPOSE is
-# "docker compose" or "colloid", and $IMAGES is the prefix of the images' names. Standard output holds one line for each case.
+# "docker-compose" or "colloid", and $IMAGES is the prefix of the images' names. Standard output holds one line for each case.
 set -u
 umask 022
 project=$(basename "$PWD")

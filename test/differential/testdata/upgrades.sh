@@ -66,7 +66,7 @@ control start
 see 'logs --tail across restarts' '$COMPOSE logs --no-log-prefix --tail 2 db'
 see 'run with an empty entrypoint' 'run --entrypoint "" my_app echo alone'
 can 'exec -e of a variable that is not set' 'execute -e ABSENT my_app env | grep ABSENT='
-can 'cp of a directory with the setgid bit' '$COMPOSE cp db:/seed fetched'
+can 'cp of a directory with the setgid bit' '$COMPOSE cp db:/seed fetched && test -g fetched/sub'
 can 'logs -f ends with its container' 'timeout 60 $COMPOSE logs -f db >followed & await "grep start followed"; control stop; wait $!'
 can 'start of a service whose dependency is stopped' 'control start my_app'
 
@@ -75,9 +75,13 @@ await '$COMPOSE ps -a | grep "Exited (3)"'
 see 'ps of an exited container' '$COMPOSE ps | grep -c once; $COMPOSE ps --services --status exited once'
 can 'up with a missing program' 'up typo'
 
-echo 'services: {tool: {image: "${IMAGES}box", stop_signal: SIGKILL}}' >tools.yaml
+echo 'services: {tool: {image: "${IMAGES}box", stop_signal: SIGKILL, command: sh -c "echo later; sleep 1000"}}' >tools.yaml
 up
+timeout 180 $COMPOSE -p $project logs -f >followed &
+await 'grep start followed'
 control -f tools.yaml up -d
+can 'logs -f shows a service that is created later' 'await "grep later followed"'
+kill $!
 control -f tools.yaml down
 see 'down with another file' '$COMPOSE ps --services --status running | sort'
 
