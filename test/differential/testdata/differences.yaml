@@ -120,7 +120,7 @@ security_opt seccomp:
   text: "seccomp:unconfined is dropped, because Colloid never grants it; the service fails if it really needs that"
 the Docker socket:
   result: refused
-  text: "there is no Docker socket; remove `/var/run/docker.sock:/var/run/docker.sock` if the service works without it. Colloid has `ingress` for routes, `schedule` for jobs, `apply --pull` for updates, and a web console"
+  text: "there is no Docker socket; remove `/var/run/docker.sock:/var/run/docker.sock` if the service works without it. Colloid has `ingress` for routes, `schedule` for jobs, `pull` for updates, and a web console"
 gpus:
   result: refused
   text: "not supported; list the device's path under `devices`, and grant it in host policy"
