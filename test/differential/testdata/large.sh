@@ -37,5 +37,5 @@ can 'run leaves other services stopped' '! execute wide true'
 # Only a process with a controlling terminal can open /dev/tty. The FIFO keeps the input open.
 export PROBE='test -t 0 && sleep 2 && echo "terminal=$TERM,$(stty size)" >/dev/tty; exit 4'
 mkfifo input
-inTerminal() { script -qec "stty rows 31 cols 97; $COMPOSE run --rm app sh -c \"\$PROBE\"" /dev/null <>input; }
+inTerminal() { command script -qec "stty rows 31 cols 97; $COMPOSE run --rm app sh -c \"\$PROBE\"" /dev/null <>input; }
 see 'run with a terminal' 'inTerminal >screen; echo $?; grep -ao "terminal=[a-z0-9, ]*" screen'
