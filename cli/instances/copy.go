@@ -49,8 +49,9 @@ Existing files are replaced; a device or pipe is written to.
 
 The volumes of a service can be reached even if it is stopped or keeps crashing. Its other files need a running container.
 
-In a container, root reads and writes the files. New files belong to root, and a replaced file keeps its owner.
-With --archive the copies keep their numeric owner and group, which usually needs root on the receiving side.
+In a container, root reads and writes the files. A new file there gets the numeric owner of its original if the
+container has that ID, and a replaced file keeps its owner.
+With --archive all copies keep their numeric owner and group, which usually needs root on the receiving side.
 
 If something cannot be copied, the command copies the rest and exits with status 1. Inside a directory, it cannot
 copy sockets, pipes, devices, hard links, or links that point outside the directory. The status is also 1 if

@@ -79,6 +79,8 @@ func New(host Host, process *helper.Process, quit <-chan struct{}) *Server {
 	if err != nil {
 		slog.Error("cannot load used grants", "error", err)
 	}
+
+	grants.save(&process.Writer) // the file must exist before the disk fills
 	return &Server{host: host, process: process, quit: quit, grants: grants}
 }
 

@@ -87,7 +87,7 @@ func (e *execution) openStreams(r *execRequest, standard *[3]*os.File) (err erro
 	}
 
 	if r.input {
-		standard[0], e.input, err = os.Pipe()
+		standard[0], e.input, err = openPipe()
 		if err != nil {
 			return err
 		}
@@ -106,7 +106,7 @@ func (e *execution) openStreams(r *execRequest, standard *[3]*os.File) (err erro
 	}
 
 	for i, kind := range []attach.Kind{attach.KindOutput, attach.KindErrors} {
-		read, write, err := os.Pipe()
+		read, write, err := openPipe()
 		if err != nil {
 			return err
 		}
@@ -115,6 +115,16 @@ func (e *execution) openStreams(r *execRequest, standard *[3]*os.File) (err erro
 	}
 
 	return nil
+}
+
+// openPipe returns a pipe that any user of a container can open again, as /dev/stdin or /dev/stdout. Unlike a terminal, a pipe has
+// no path by which other users could reach it.
+func openPipe() (read, write *os.File, err error) {
+	read, write, err = os.Pipe()
+	if err == nil {
+		_ = read.Chmod(0o666) // the descriptors themselves work in any case
+	}
+	return read, write, err
 }
 
 // openTerminal opens a pseudo-terminal on the host. The slave is opened through the master, never by path.

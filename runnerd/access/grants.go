@@ -4,9 +4,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/background"
 	"colloid.net/internal/safepath"
@@ -24,6 +28,8 @@ const (
 	// grantsMax limits the remembered grants. Further ones are refused until some expire.
 	grantsMax = 4096
 	grantSize = grant.NonceSize + 8
+	// grantsFileMax is the size of the floor and of that many grants.
+	grantsFileMax = 8 + grantsMax*grantSize
 )
 
 // grants persists the nonces of used grants, so that they cannot be replayed after a restart or power failure. Only the
@@ -53,7 +59,7 @@ func openGrants(path string, now time.Time) (*grants, error) {
 
 // parse is the inverse of encode. If it returns false, g is unchanged.
 func (g *grants) parse(text []byte) bool {
-	if len(text) < 8 || (len(text)-8)%grantSize != 0 || len(text) > 8+grantsMax*grantSize {
+	if len(text) < 8 || (len(text)-8)%grantSize != 0 || len(text) > grantsFileMax {
 		return false
 	}
 	g.floor = int64(binary.BigEndian.Uint64(text))
@@ -141,7 +147,58 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 // save stores the used grants in the background.
 func (g *grants) save(w *background.Writer) {
 	text := g.encode()
-	w.Put(g.path, func() error { return safepath.WriteFile(g.path, text, 0o600) })
+	w.Put(g.path, func() error { return writeGrants(g.path, text) })
+}
+
+// writeGrants replaces the file, and reserves space behind its end. On a full disk it appends to the old file instead, because
+// that is when an operator needs exec to save or to delete data.
+func writeGrants(path string, text []byte) error {
+	err := safepath.WriteFile(path, text, 0o600)
+	isFull := errors.Is(err, unix.ENOSPC)
+	if err != nil && !isFull {
+		return err
+	}
+
+	file, openErr := os.OpenFile(path, os.O_RDWR, 0)
+	if openErr != nil {
+		return err
+	}
+	defer file.Close()
+
+	if isFull {
+		return appendGrants(file, text)
+	}
+
+	_ = unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, grantsFileMax) // otherwise only its last block has space
+	return nil
+}
+
+// appendGrants adds the entries of text that a file lacks. The file keeps its old floor, and all the nonces above that.
+func appendGrants(file *os.File, text []byte) error {
+	stored, err := io.ReadAll(io.LimitReader(file, grantsFileMax+1))
+	if err != nil {
+		return err
+	}
+
+	old := &grants{used: map[[grant.NonceSize]byte]int64{}}
+	if !old.parse(stored) {
+		return unix.ENOSPC
+	}
+
+	var added []byte
+	for entry := range slices.Chunk(text[8:], grantSize) {
+		if _, isStored := old.used[[grant.NonceSize]byte(entry)]; !isStored {
+			added = append(added, entry...)
+		}
+	}
+	if len(stored)+len(added) > grantsFileMax {
+		return unix.ENOSPC
+	}
+
+	if _, err := file.Write(added); err != nil {
+		return err
+	}
+	return file.Sync()
 }
 
 func (g *grants) encode() []byte {

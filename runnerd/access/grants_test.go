@@ -11,7 +11,10 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/background"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/grant"
 	"colloid.net/runnerd/policy"
 )
@@ -180,5 +183,32 @@ func TestAConfinedOperatorReachesItsOwnWorkloads(t *testing.T) {
 		if (err == nil) != isAllowed {
 			t.Errorf("%s: %v", key, err)
 		}
+	}
+}
+
+func TestGrantsAreRecordedOnAFullDisk(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	disk := t.TempDir()
+	if err := unix.Mount("none", disk, "tmpfs", 0, "size=256k"); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Unmount(disk, unix.MNT_DETACH)
+
+	now := time.Unix(1_800_000_000, 0)
+	g, _ := openGrants(disk+"/grants", now)
+	writeGrants(g.path, g.encode())
+	if os.WriteFile(disk+"/filler", make([]byte, 1<<20), 0o600) == nil {
+		t.Fatal("the disk is not full")
+	}
+
+	for i := range byte(255) { // more than fit into one block
+		g.used[[grant.NonceSize]byte{i}] = now.Unix()
+		if err := writeGrants(g.path, g.encode()); err != nil {
+			t.Fatal(i, err)
+		}
+	}
+
+	if again, err := openGrants(g.path, now); err != nil || !reflect.DeepEqual(again, g) {
+		t.Errorf("%d of %d grants are left after a restart: %v", len(again.used), len(g.used), err)
 	}
 }

@@ -51,13 +51,6 @@ func (s *Server) attachJob(from *Session, channel uint64, i Instance, job Waitin
 		return
 	}
 
-	for i, file := range standard {
-		isPipe := !r.terminal && (i > 0 || r.input) // other files have a path, by which any user could open them
-		if isPipe {
-			_ = file.Chmod(0o666) // lets the job reopen /dev/stdout
-		}
-	}
-
 	e.frames = attach.NewWriter(e.connection)
 	job.Attach(standard[:], nil)
 	s.execs++

@@ -37,6 +37,8 @@ type Exec struct {
 	Directory   string   // "" uses the main process's
 	// Terminal makes standard input the controlling terminal.
 	Terminal bool
+	// KeepsChildren leaves the rest of the process group running if the process exits by itself, as `docker exec` does.
+	KeepsChildren bool
 }
 
 func (x *Exec) record() record.Record {
@@ -46,6 +48,7 @@ func (x *Exec) record() record.Record {
 	r.Set("user", x.User)
 	r.Set("directory", x.Directory)
 	r.Set("terminal", strconv.FormatBool(x.Terminal))
+	r.Set("children", strconv.FormatBool(x.KeepsChildren))
 	return r
 }
 
@@ -255,7 +258,7 @@ func receive(conn *net.UnixConn) (*request, error) {
 
 	return &request{
 		exec: Exec{Arguments: fields["argument"], Environment: fields["variable"], User: fields.Get("user"),
-			Directory: fields.Get("directory"), Terminal: fields.Get("terminal") == "true"},
+			Directory: fields.Get("directory"), Terminal: fields.Get("terminal") == "true", KeepsChildren: fields.Get("children") == "true"},
 		conn: conn, standard: [3]int(descriptors),
 	}, nil
 }
@@ -286,7 +289,7 @@ func (p *monitor) exec(r *request) {
 		return
 	}
 
-	reaper, err := forkReaper(reaperEnvironment(path, program, r.exec.Terminal), id, workingDirectory(&config), r.standard)
+	reaper, err := forkReaper(reaperEnvironment(path, program, &r.exec), id, workingDirectory(&config), r.standard)
 	if err != nil {
 		r.refuse(fmt.Errorf("execute %s in %s: %w", path, workingDirectory(&config), err))
 		return

@@ -24,8 +24,11 @@ const descriptorMonitor = 3
 
 // reaperEnvironment describes a program to a reaper. On its command line, the arguments would satisfy a health check that uses
 // pgrep. Under their own names, the variables would configure its Go runtime.
-func reaperEnvironment(path string, program Program, terminal bool) []string {
-	list := []string{"GOMAXPROCS=1", "GOGC=off", "GOTRACEBACK=none", "PROGRAM=" + path, "TERMINAL=" + strconv.FormatBool(terminal)}
+func reaperEnvironment(path string, program Program, x *Exec) []string {
+	list := []string{
+		"GOMAXPROCS=1", "GOGC=off", "GOTRACEBACK=none", "PROGRAM=" + path,
+		"TERMINAL=" + strconv.FormatBool(x.Terminal), "KEEPS_CHILDREN=" + strconv.FormatBool(x.KeepsChildren),
+	}
 	for i, argument := range program.Arguments {
 		list = append(list, fmt.Sprintf("ARGUMENT%d=%s", i, argument))
 	}
@@ -64,7 +67,9 @@ func ReaperMain() int {
 	}
 
 	status := attend(pid, pidfd)
-	_ = syscall.Kill(-pid, syscall.SIGKILL) // kill any remaining children
+	if status.Signaled() || os.Getenv("KEEPS_CHILDREN") != "true" {
+		_ = syscall.Kill(-pid, syscall.SIGKILL)
+	}
 	fmt.Fprintf(monitor, "exit %d", exitCode(status))
 
 	// Closing a socket with an unread signal would reset it, and lose the exit code. So the monitor hangs up first.

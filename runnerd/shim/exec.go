@@ -34,6 +34,7 @@ func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*In
 	if c.Sandbox != nil {
 		exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment, User: c.Sandbox.User, Terminal: terminal}
 		exec.Directory = c.Sandbox.WorkingDirectory
+		exec.KeepsChildren = true
 		process, err := exec.Start(c.Directory, standard)
 		if err != nil {
 			return nil, err
@@ -75,7 +76,7 @@ func (p *Inside) file() string {
 	return filepath.Join(p.directory, "inside."+strconv.Itoa(p.process.PID))
 }
 
-// Wait waits for the process, kills the rest of its session and returns the exit code. Call it exactly once.
+// Wait waits for the process, and returns its exit code. Outside a sandbox, it kills the rest of the session. Call it exactly once.
 func (p *Inside) Wait() (code int, err error) {
 	if p.sandbox != nil {
 		return p.sandbox.Wait(0)

@@ -28,7 +28,7 @@ func TestOwnersAreKeptOnRequest(t *testing.T) {
 	}{
 		{ReceiverOwns, KeepOwners, kept},
 		{KeepOwners, SenderDecides, kept},
-		{ReceiverOwns, SenderDecides, taken},
+		{ReceiverOwns, SenderDecides, kept},
 		{KeepOwners, ReceiverOwns, taken}, // a container cannot choose owners on the operator's machine
 	} {
 		var archive bytes.Buffer

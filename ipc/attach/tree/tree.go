@@ -2,7 +2,7 @@
 // It runs both on the operator's machine and in the instance.
 //
 // All access is confined to an os.Root. Only regular files, directories and symlinks that stay inside the tree are
-// extracted; any other entry type is an error. Files lose their setuid and setgid bits, and owners are kept only on request.
+// extracted; any other entry type is an error. Files lose their setuid and setgid bits, and [Owners] selects their owner.
 //
 // A copy is limited by EntriesMax, BytesMax, DepthMax and NameMax.
 package tree
@@ -60,7 +60,7 @@ type Owners uint8
 const (
 	ReceiverOwns  Owners = iota // the user who extracts them
 	KeepOwners                  // the same numeric user and group as the originals
-	SenderDecides               // the value that was passed to Send; valid only for Receive
+	SenderDecides               // KeepOwners if that was passed to Send, and otherwise where possible for new entries; only for Receive
 )
 
 // directoryBits are the special mode bits that a directory keeps. Unlike those of a file, they give no program a privilege.
@@ -146,18 +146,19 @@ func (r *receiver) keepsOwner(header *tar.Header) bool {
 	return r.owners == KeepOwners
 }
 
-// setOwner sets the owner of an extracted entry, or counts it as lost.
+// setOwner sets the owner of an extracted entry, or counts it as lost if that owner was requested. As under Docker, an entry in an
+// instance gets the owner of its original where that is possible.
 func (r *receiver) setOwner(name string, header *tar.Header) {
-	if !r.keepsOwner(header) {
+	if r.owners == ReceiverOwns {
 		return
 	}
 
 	isValid := func(id int) bool { return id >= 0 && id < math.MaxUint32 } // chown ignores the largest value
-	if !isValid(header.Uid) || !isValid(header.Gid) {
-		r.result.Disowned++
-		return
+	err := fs.ErrInvalid
+	if isValid(header.Uid) && isValid(header.Gid) {
+		err = r.root.Lchown(name, header.Uid, header.Gid)
 	}
-	if err := r.root.Lchown(name, header.Uid, header.Gid); err != nil {
+	if err != nil && r.keepsOwner(header) {
 		r.result.Disowned++
 	}
 }
@@ -189,11 +190,11 @@ func (r *receiver) leave(name string) error {
 	for n := len(r.made) - 1; n >= 0 && (name == "" || !within(name, r.made[n].name)); n-- {
 		d := r.made[n]
 		r.made = r.made[:n]
-		r.setOwner(d.name, d.header)
 		if err := r.root.Chmod(d.name, d.mode); err != nil { // regardless of the umask
 			return fmt.Errorf("%s: %w", d.name, bare(err))
 		}
 		_ = r.root.Chtimes(d.name, d.header.ModTime, d.header.ModTime)
+		r.setOwner(d.name, d.header)
 	}
 
 	return nil
