@@ -4,6 +4,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
@@ -196,4 +197,68 @@ func TestStartIncludesStoppedDependencies(t *testing.T) {
 
 	h.expect("stop", exit.OK)
 	h.expect("start db", exit.OK, "shop-web starting", "shop-db starting")
+}
+
+func TestDownOutlastsARestart(t *testing.T) {
+	h := newHabits(t, "")
+	h.expect("down", exit.OK)
+	h.expectWithout("restart db", "restarting")
+	h.expect("start", exit.Failed, "colloid up -d")
+
+	for _, line := range []string{"up -d web", "restart", "stop", "start"} {
+		h.expect(line, exit.OK)
+	}
+	if h.hosts.Held("spread.shop-db").Replicas != 0 || h.hosts.Held("spread.shop-web").Replicas != 1 {
+		t.Error("only web may run")
+	}
+
+	h.expect("start db", exit.OK, "unlike Docker Compose", "shop-db starting")
+}
+
+func TestRunWarnsOfAnOutdatedDependency(t *testing.T) {
+	h := newHabits(t, "depends_on: [web]")
+	if h.warns("run db migrate", "deployed version") {
+		t.Error("an unchanged dependency gets a warning")
+	}
+
+	for _, edit := range []string{"environment: [A=1]", "image: " + testRegistry + "/web:2"} {
+		h.write("edit.yaml", "services: {web: {"+edit+"}}")
+		if !h.warns("-f compose.yaml -f edit.yaml run db migrate", "deployed version") {
+			t.Errorf("%s gets no warning", edit)
+		}
+	}
+
+	h.hosts.Runnerd.Generation = "second"
+	h.expect("pull web", exit.OK)
+	if !h.warns("run db migrate", "shop-web keeps its deployed version") {
+		t.Error("a pulled image gets no warning")
+	}
+	h.expect("up -d", exit.OK, "shop-web updated")
+}
+
+func TestCommandsWarnOfAJobThatDoesNotRunAgain(t *testing.T) {
+	const warning = "does not run again"
+	h := newHabits(t, "depends_on: {web: {condition: service_completed_successfully}}")
+	h.expectWithout("up -d", warning)
+	h.expect("down", exit.OK)
+	h.expectWithout("up -d", warning)
+
+	h.expect("stop db", exit.OK)
+	h.expect("up -d", exit.OK, warning, "colloid restart shop-web")
+}
+
+func TestAHealthCheckThatNeverPassesIsReported(t *testing.T) {
+	h := newHabits(t, "")
+	h.hosts.Adjust = func(s *api.Status) {
+		for i, limit := range []int{30, 3000} {
+			w := &s.Workloads[i]
+			w.HasHealthCheck, w.UnhealthyAfterSeconds = true, limit
+			w.Release, w.WasGood = 2, false
+			w.Instances[0].State, w.Instances[0].Started = api.InstanceStarting, time.Now().Add(-time.Minute)
+		}
+	}
+
+	h.expect("up -d", exit.OK, "is undone", "--wait")
+	h.expect("ps db", exit.OK, "(unhealthy)")
+	h.expect("ps web", exit.OK, "(health: starting)")
 }

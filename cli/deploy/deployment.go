@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -74,6 +75,7 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 	}
 
 	c.NoteKeptVolumes()
+	c.warnOfUnrepeatedJobs()
 	if err := d.Record(s); err != nil {
 		return err
 	}
@@ -81,6 +83,30 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 		return err
 	}
 	return d.Finish(ctx, s, d.Wait)
+}
+
+// warnOfUnrepeatedJobs names the jobs that Docker Compose would run again before the services that `up` starts. A script that has
+// restored an old dump relies on that to migrate it.
+func (c *Change) warnOfUnrepeatedJobs() {
+	for _, st := range c.Steps {
+		if !st.Starts || !st.Result.IsWrite() {
+			continue
+		}
+
+		for _, d := range st.Spec.DependsOn {
+			if other := plan.FindStep(c.Steps, d.Name); other != nil {
+				WarnOfUnrepeatedJob(c.session.App, other)
+			}
+		}
+	}
+}
+
+// WarnOfUnrepeatedJob warns if a dependency is a job that its step does not run again.
+func WarnOfUnrepeatedJob(a *client.App, st *plan.Step) {
+	if st.KeepsJobResult() {
+		a.TalkOnce("warning: %s is unchanged, and does not run again once it has completed\n  To repeat that job, run `%s`.",
+			st.Name(), cmdline.Format("colloid restart %s", st.Name()))
+	}
 }
 
 // review returns the plan once the planner, the operator and the hosts have accepted it.

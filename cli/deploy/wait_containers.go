@@ -121,12 +121,19 @@ func cannotLaunch(w *api.WorkloadStatus) bool {
 	})
 }
 
-// warnOfContainers names the containers that have already failed, and those whose stop no host can confirm.
+// warnOfContainers names the containers that have already failed, those whose update may still be undone, and those
+// whose stop no host can confirm.
 func (w *waiter) warnOfContainers(status *api.Status) {
 	for _, key := range w.keys {
+		now := client.FindWorkload(status, key)
+		isStopped := now.Replicas == 0
+		mayBeUndone := w.release != nil && now.Release > 1 && !now.WasGood && now.VolumeGroup == ""
+
 		for _, r := range client.Replicas(status, key) {
-			isStopped := client.FindWorkload(status, key).Replicas == 0
 			switch {
+			case mayBeUndone && now.HasHealthCheck && r.Info.State == api.InstanceStarting:
+				w.session.App.Talk("%s is not healthy yet, and an update that stays unhealthy is undone\n"+
+					"  To learn the result, repeat the command with --wait.", r.Name())
 			case isStopped && r.IsUnreachable():
 				w.session.App.Talk("warning: %s may still be running on %s, which does not answer", r.Name(), client.CellName(status, r.Info.Cell))
 			case !isStopped && (r.Info.State == api.InstanceBackoff || r.Info.State == api.InstanceFailed):

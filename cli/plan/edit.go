@@ -114,6 +114,7 @@ func (e Edit) apply(spec *workload.Spec, w *api.WorkloadStatus) (Result, error) 
 	case Down:
 		spec.Recreation++
 		stop(spec)
+		spec.Down = spec.DockerCompatible && spec.StoppedReplicas > 0
 		return Stopping, nil
 	case Start:
 		return start(spec, w)

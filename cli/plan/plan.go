@@ -139,6 +139,19 @@ func (st *Step) IsNewVersion() bool {
 	return st.isRedefined || isScaled || runsJob
 }
 
+// IsRedefined reports whether a step changes more than a workload's state and its number of replicas.
+func (st *Step) IsRedefined() bool { return st.isRedefined }
+
+// KeepsJobResult reports whether a step leaves a job without a schedule at a revision that may have run. Hosts run each only once.
+func (st *Step) KeepsJobResult() bool {
+	isSame := func(old revision) bool {
+		return !old.Down && old.Generation == st.Spec.Generation && old.Recreation == st.Spec.Recreation
+	}
+
+	runsOnce := st.Spec.Job && st.Spec.Schedule == ""
+	return runsOnce && !st.isRedefined && slices.ContainsFunc(st.previous, isSame)
+}
+
 // Name returns the name of the workload.
 func (d *Desired) Name() string { return nameOf(d.Key) }
 

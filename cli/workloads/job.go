@@ -41,6 +41,7 @@ type jobFlags struct {
 	missing    []workload.Block // dependencies of the template that the cluster lacks
 	stopped    []string         // keys of those that were stopped
 	awaited    []workload.Block // both of these, and the jobs among the other dependencies
+	deployed   []workload.Block // all dependencies that the cluster has
 	project    *placedProject   // nil unless the template is a Compose service
 	ownProgram bool             // the job runs the template's program unchanged
 }
@@ -63,7 +64,8 @@ SERVICE belongs to the Compose file in the working directory, or to the file of 
 networks and volumes, but not its ports or DNS names. ARGUMENT replaces a Compose service's command and keeps its
 entrypoint. In a workload file it replaces args or, if there are none, command. While a service with a writable volume
 is running, ARGUMENT is required, because a second copy of its program could corrupt the data.
-The dependencies of a Compose service are created or started first.
+The dependencies of a Compose service are created or started first. If a deployed dependency differs from the file,
+or is a job that has already run, the command only warns.
 
 If the job's image is newer than that of a deployed service, as in a migration, the command first takes snapshots of the
 project's volumes. It prints the command that undoes the job, and "colloid rollback --with-data" undoes the job too.

@@ -166,11 +166,9 @@ func act(ctx context.Context, a *client.App, action plan.Action, names []string,
 			return stop(ctx, s, action, keys, wait)
 		}
 
-		if action == plan.Start {
-			keys, err = withStoppedDependencies(s, keys)
-			if err != nil {
-				return err
-			}
+		keys, err = selectToRun(s, action, names, keys)
+		if err != nil || len(keys) == 0 {
+			return err
 		}
 
 		WarnOfLocalFiles(s, keys, nil)
@@ -179,14 +177,45 @@ func act(ctx context.Context, a *client.App, action plan.Action, names []string,
 	})
 }
 
-// withStoppedDependencies adds the stopped services of the same project on which some Compose services depend, directly or not.
-func withStoppedDependencies(s *client.Session, keys []string) ([]string, error) {
+// selectToRun returns the workloads on which a start or a restart acts. keys are those that its names have selected.
+func selectToRun(s *client.Session, action plan.Action, names, keys []string) ([]string, error) {
 	registers, err := s.ReadAll()
 	if err != nil {
 		return nil, err
 	}
 
 	specs := registers.Specs()
+	if action == plan.Start {
+		keys = withStoppedDependencies(s.App, specs, keys)
+	}
+
+	var present, down []string
+	for _, key := range keys {
+		if specs[key] != nil && specs[key].Down {
+			down = append(down, key)
+		} else {
+			present = append(present, key)
+		}
+	}
+
+	// A nightly restart must not bring back what the operator has taken down. Only a start by name does, because that is the way
+	// back for an operator who lacks the Compose file.
+	const skipped = "no container exists for %s since `colloid down`\n  To create containers, run `colloid up -d`."
+	switch {
+	case len(down) == 0:
+	case action == plan.Start && len(names) > 0:
+		s.App.Talk("warning: unlike Docker Compose, this command replaces the containers that `colloid down` has removed: %s", namesOf(down))
+		return keys, nil
+	case action == plan.Start && len(present) == 0:
+		return nil, exit.Errorf(exit.Failed, skipped, namesOf(down))
+	default:
+		s.App.Talk(skipped, namesOf(down))
+	}
+	return present, nil
+}
+
+// withStoppedDependencies adds the stopped services of the same project on which some Compose services depend, directly or not.
+func withStoppedDependencies(a *client.App, specs map[string]*workload.Spec, keys []string) []string {
 	needed := slices.Clone(keys)
 	for i := 0; i < len(needed); i++ {
 		spec := specs[needed[i]]
@@ -197,7 +226,7 @@ func withStoppedDependencies(s *client.Session, keys []string) ([]string, error)
 		for _, d := range spec.DependsOn {
 			key := deploy.KeyOf(specs, d.Name)
 			isMember := specs[key] != nil && specs[key].Project == spec.Project
-			isWanted := !d.Optional || s.App.IsEnabled(key)
+			isWanted := !d.Optional || a.IsEnabled(key)
 			if !isMember || !isWanted || slices.Contains(needed, key) {
 				continue
 			}
@@ -208,7 +237,7 @@ func withStoppedDependencies(s *client.Session, keys []string) ([]string, error)
 			}
 		}
 	}
-	return keys, nil
+	return keys
 }
 
 // StopCommand returns `colloid stop`.
@@ -254,7 +283,8 @@ func StartCommand(a *client.App) *cobra.Command {
 		Use:   "start [SERVICE|PROJECT...]",
 		Short: "Start services that were stopped",
 		Long: `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again,
-and so does a job that has failed, or a stopped job of a Compose file. A Compose service's stopped dependencies start too.` + lifecycleHelp,
+and so does a job that has failed, or a stopped job of a Compose file. A Compose service's stopped dependencies start too.
+After "colloid down", a service starts only if you name it or its project.` + lifecycleHelp,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			return act(command.Context(), a, plan.Start, names, wait)
@@ -271,7 +301,7 @@ func RestartCommand(a *client.App) *cobra.Command {
 		Long: `Replaces the instances in a rolling update, with the same image and settings. After an automatic rollback, it uses
 the image and settings of the version that is running. The command skips a project's scheduled jobs, and does not
 restart a workload whose update has stalled. A Compose service keeps its container's files, so each old container
-stops before the new one starts.
+stops before the new one starts. After "colloid down", the service has no container, and is skipped.
 
 With WORKLOAD/INDEX, the command stops that one replica gracefully and starts it again on the same host. Nothing
 replaces the replica in the meantime. Host policy must allow this, as for "colloid exec".` + lifecycleHelp,

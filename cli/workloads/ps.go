@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -27,6 +28,7 @@ type instanceRow struct {
 
 	project, service string
 	hasHealthCheck   bool
+	unhealthyAfter   time.Duration // see api.WorkloadStatus; 0 for never
 }
 
 // isRunning reports whether the instance has a process.
@@ -242,6 +244,7 @@ func InstanceRows(status *api.Status, workloads ...api.WorkloadStatus) []instanc
 			i := r.Info
 			row := instanceRow{Name: r.Name(), Workload: w.Key, Host: client.CellName(status, i.Cell), Current: i.Digest == w.Digest, InstanceInfo: i}
 			row.hasHealthCheck = w.HasHealthCheck
+			row.unhealthyAfter = time.Duration(w.UnhealthyAfterSeconds) * time.Second
 			if row.Current {
 				row.Image = w.Image
 			}

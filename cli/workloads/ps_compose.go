@@ -72,10 +72,11 @@ func (r instanceRow) dockerState() string {
 
 // dockerHealth returns the result of a running container's health check, or "" if it has none.
 func (r instanceRow) dockerHealth() string {
+	isOverdue := r.unhealthyAfter > 0 && time.Since(r.Started) > r.unhealthyAfter
 	switch {
 	case !r.hasHealthCheck || r.dockerState() != dockerRunning:
 		return ""
-	case r.State == api.InstanceUnready:
+	case r.State == api.InstanceUnready, r.State == api.InstanceStarting && isOverdue:
 		return "unhealthy"
 	case r.State == api.InstanceStarting:
 		return "starting"

@@ -96,9 +96,16 @@ func selectServices(p *compose.Project, blocks []workload.Block, names []string)
 // dependencies, and specs the cluster's workloads.
 func (f *jobFlags) findDependencies(name string, needed []workload.Block, specs map[string]*workload.Spec) {
 	for _, block := range needed {
-		switch key := deploy.KeyOf(specs, block.Name); {
-		case block.Name == name:
+		if block.Name == name {
 			continue
+		}
+
+		key := deploy.KeyOf(specs, block.Name)
+		if key != "" {
+			f.deployed = append(f.deployed, block)
+		}
+
+		switch {
 		case key == "":
 			f.missing = append(f.missing, block)
 		case specs[key].Replicas == 0 && specs[key].StoppedReplicas > 0:
@@ -123,6 +130,7 @@ func needsMoreThanAStart(services []workload.Block, dependency string) bool {
 func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) error {
 	defer redirectOutput(s.App, s.App.Errors)() // standard output belongs to the job
 
+	f.warnOfDependencies(s)
 	if len(f.stopped) > 0 {
 		if _, err := deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(plan.Resume, f.stopped)}, deploy.Flags{}); err != nil {
 			return err
@@ -152,6 +160,48 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 	err = d.Run(ctx, s, goal)
 	noteStale(s.App, f.project, d.Filled)
 	return err
+}
+
+// warnOfDependencies names the deployed dependencies that Docker Compose would replace, or run again, before a one-off job. They
+// stay as they are, because a cron job's `run` must not undo a rollback.
+func (f *jobFlags) warnOfDependencies(s *client.Session) {
+	if len(f.deployed) == 0 {
+		return
+	}
+
+	const remedy = "\n  To update a dependency before the job, run `colloid up -d SERVICE`."
+	steps, err := f.planDependencies(s)
+	if err != nil {
+		s.App.Talk("warning: the job's dependencies keep their deployed versions, which may differ from the Compose file" + remedy)
+		return
+	}
+
+	for _, st := range steps {
+		if st.IsRedefined() {
+			s.App.Talk("warning: the dependency %s keeps its deployed version, which differs from the Compose file"+remedy, st.Name())
+		} else {
+			deploy.WarnOfUnrepeatedJob(s.App, st)
+		}
+	}
+}
+
+// planDependencies returns what `up` would do to the deployed dependencies. It pulls no image, and writes nothing.
+func (f *jobFlags) planDependencies(s *client.Session) ([]*plan.Step, error) {
+	all, err := f.project.prepare(s.App, f.files, f.deployed)
+	if err != nil {
+		return nil, err
+	}
+
+	goal, _, err := fileFlags{neverPulls: true}.complete(s, all)
+	if err != nil {
+		return nil, err
+	}
+
+	c, err := deploy.Prepare(s, goal)
+	if err != nil {
+		return nil, err
+	}
+	return c.Steps, nil
 }
 
 func redirectOutput(a *client.App, to io.Writer) (restore func()) {

@@ -291,7 +291,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ProjectSpelling": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
-		"StoppedReplicas": true, "StoppedEveryCell": true, "LastCells": true, "Stop": true}
+		"StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true}
 
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[Spec]()) {
 		name := field.Name

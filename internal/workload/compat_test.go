@@ -96,7 +96,7 @@ func recordSpecs(t *testing.T, path string) {
 	add("job.once", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever,
 		State: State{Run: 3, Client: ClientDigest("token"), FilesOf: "stateful.redis"}}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedReplicas: 2}, Generation: 4}}).Text = ""
-	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedEveryCell: true}}}).Text = ""
+	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedEveryCell: true, Down: true}}}).Text = ""
 	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1,
 		State:     State{Incarnation: 2, Recreation: 5, Stop: Stop{LastCells: []uint64{3}}},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""

@@ -138,6 +138,7 @@ var recordCodecs = []recordCodec{
 	numberRecord(0xf8, func(s *Spec) *uint8 { return &s.Recreation }),
 	textRecord(0xf9, func(s *Spec) *string { return &s.FilesOf }),
 	textRecord(0xfa, func(s *Spec) *string { return &s.ProjectSpelling }),
+	flagRecord(0xfb, func(s *Spec) *bool { return &s.Down }),
 }
 
 func codecOf(kind byte) *recordCodec {

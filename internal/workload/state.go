@@ -31,6 +31,8 @@ type Stop struct {
 	// StoppedReplicas and StoppedEveryCell hold the earlier values of Replicas and EveryCell.
 	StoppedReplicas  uint16
 	StoppedEveryCell bool
+	// Down is set by `colloid down`. Under Docker Compose, the service would have no container to start or to restart.
+	Down bool
 	// LastCells holds the ID of the cell on which each replica ran before it was last stopped, or 0. That cell has its
 	// files, so it starts there if it can.
 	LastCells []uint64

@@ -199,6 +199,8 @@ type WorkloadStatus struct {
 	EveryCell bool `json:"every_cell,omitempty"`
 	// HasHealthCheck is set if its definition has a health check.
 	HasHealthCheck bool `json:"has_health_check,omitempty"`
+	// UnhealthyAfterSeconds is how long after its start Docker calls a container unhealthy that has never passed that check.
+	UnhealthyAfterSeconds int `json:"unhealthy_after_seconds,omitempty"`
 }
 
 // InstanceInfo is one instance anywhere in the cluster, from the ep.* keys.

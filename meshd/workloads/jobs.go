@@ -145,8 +145,12 @@ func (j *jobs) followRetries(view *workloadView, isFailing bool) (areUsedUp bool
 	}
 
 	view.checkFailing = cmp.Or(view.checkFailing, j.host.Now())
-	startPeriod := time.Duration(view.spec.Health.StartPeriodMillisecond) * time.Millisecond
-	return j.elapsed(view, view.checkFailing, startPeriod+view.spec.Health.DockerRetryTime())
+	return j.elapsed(view, view.checkFailing, firstCheckLimit(&view.spec.Health))
+}
+
+// firstCheckLimit returns how long Docker waits for the first success of a health check.
+func firstCheckLimit(h *workload.Health) time.Duration {
+	return time.Duration(h.StartPeriodMillisecond)*time.Millisecond + h.DockerRetryTime()
 }
 
 // validateDependencies rejects a spec that would close a dependency cycle.

@@ -117,6 +117,9 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 		}
 		status.EveryCell = view.spec.EveryCell
 		status.HasHealthCheck = view.spec.Health.Kind != workload.HealthDefault && view.spec.Health.Kind != workload.HealthNone
+		if status.HasHealthCheck && view.spec.DockerCompatible {
+			status.UnhealthyAfterSeconds = int(math.Ceil(firstCheckLimit(&view.spec.Health).Seconds()))
+		}
 
 		// The plan of a frozen workload counts the replicas that it keeps, and not those that the operator asked for.
 		status.Replicas = view.plan.Desired

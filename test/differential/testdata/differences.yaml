@@ -292,3 +292,23 @@ line 95, run --rm --no-deps -v data:/data -v $PWD:/backup web true:
   result: refused
   colloid: "exit 2 [db proxy web]"
   text: "The container runs on a host, which lacks this machine's files"
+run after an edit of a dependency:
+  result: announced
+  colloid: "1"
+  text: "keeps its deployed version, which differs from the Compose file"
+run repeats a completed dependency:
+  result: announced
+  colloid: "1"
+  text: "does not run again once it has completed"
+start of a named service after down:
+  result: announced
+  colloid: "db"
+  text: "this command replaces the containers that `colloid down` has removed"
+restart of a service whose dependency is stopped:
+  result: refused
+  colloid: "no"
+  text: "it would wait for maintenance-db, which is stopped"
+ps -q changes with the container:
+  result: intended
+  colloid: "no"
+  text: "It prints the replica's name, which stays. `ps -o json` has the `digest` of the container's version"
