@@ -101,6 +101,7 @@ func (g *Signer) notAuthorized(subject string, cause error) error {
 	}
 
 	return exit.Errorf(exit.Failed, "%s: not authorized: %w\n  To let this key change one project, have an admin run `%s`.\n"+
+		"  That command also needs --host for each of the project's routes, and --port for each published port.\n"+
 		"  If you have another key, set %s to its file.",
 		subject, cause, cmdline.Format("colloid trust add NAME %s --prefix PROJECT-", key), EnvironmentOperatorKey)
 }

@@ -65,7 +65,7 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(second, dump, "current")
 	says(second, "! colloid -p blog exec db true", "confines")
 
-	const fillIn = `sed -n 's/.*\(colloid trust add\) NAME \(.*\)PROJECT-.*/\1 cron \2shop-/p'`
+	const fillIn = `sed -n 's/.*\(colloid trust add\) NAME \(.*\)PROJECT-.*/\1 cron \2shop- --host shop.test/p'`
 	says(server, f.on(second, "colloid -p shop stop 2>&1 | "+fillIn))
 	says(second, "colloid -p shop restart; ! colloid -p blog stop", "shop-db restarting", "not authorized")
 
