@@ -211,7 +211,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, n
 		t.Fatalf("%+v", exit)
 	}
 
-	s = openSession(t, c, id, shell("sleep 1000 & echo left"))
+	s = openSession(t, c, id, shell("sleep 1000 >/dev/null 2>&1 & echo left"))
 	if exit := s.exit(); exit.Code != 0 {
 		t.Fatalf("%+v", exit)
 	}
