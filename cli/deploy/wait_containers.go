@@ -127,7 +127,8 @@ func (w *waiter) warnOfContainers(status *api.Status) {
 	for _, key := range w.keys {
 		now := client.FindWorkload(status, key)
 		isStopped := now.Replicas == 0
-		mayBeUndone := w.release != nil && now.Release > 1 && !now.WasGood && now.VolumeGroup == ""
+		isUpdate := w.release != nil && now.Release > 1 && !now.WasGood
+		mayBeUndone := isUpdate && now.VolumeGroup == ""
 
 		for _, r := range client.Replicas(status, key) {
 			switch {

@@ -216,7 +216,10 @@ func (o *Orchestrator) viewWorkload(key string) {
 // isSettledAtOnce reports whether an edit only stops, starts, scales or restarts a workload on the only host. No concurrent edit
 // can surface there. Other edits may belong with changes of other keys, such as a deletion or the steps of a restore.
 func (o *Orchestrator) isSettledAtOnce(before, after *workload.Spec) bool {
-	if before == nil || after == nil || before.IsBeingRestored() || after.IsBeingRestored() {
+	if before == nil || after == nil {
+		return false
+	}
+	if before.IsBeingRestored() || after.IsBeingRestored() {
 		return false
 	}
 
