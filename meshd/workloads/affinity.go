@@ -360,25 +360,6 @@ func (ty *tenancy) moveWithLead(view *workloadView, from wire.CellID) wire.CellI
 	return to
 }
 
-// moveInstanceWithLead is like moveWithLead for one instance of a member.
-//
-// A reservation leaves only once the destination has an instance. Before that, the next search could make the same reservation
-// again. Afterwards it must leave, because a stopped instance turns into a reservation, which would start only to be stopped.
-func (ty *tenancy) moveInstanceWithLead(view *workloadView, from wire.CellID, record *schema.EndpointInstance) wire.CellID {
-	to := ty.moveWithLead(view, from)
-	if to == 0 || record.State != schema.EndpointReserved {
-		return to
-	}
-
-	for cell, other := range view.instancesOf(record.Slot) {
-		isEnding := other.State == schema.EndpointStopping || other.State == schema.EndpointStopped
-		if cell == to && !isEnding {
-			return to
-		}
-	}
-	return 0
-}
-
 // mayFollow reports whether a member can be stopped and started again, and can expect to work on a cell.
 func (ty *tenancy) mayFollow(t tenant, to wire.CellID) bool {
 	cell, affinity := &ty.cells.get(to).Cell, placement.Affinity{LimitMiB: t.spec.MemoryMiB}

@@ -320,14 +320,17 @@ func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) 
 		}
 	}
 
+	followsLead := view.spec != nil && view.group == ""
+	w.LeavesWithLead = followsLead && rc.tenancy.moveWithLead(view, rc.self) != 0
+
 	for cell, record := range view.instances() {
 		if rc.archive.isStale(view, cell, record) {
 			continue
 		}
 
 		x := decide.Instance{Cell: cell, MoveTo: rc.rebalancer.requestedMove(view, cell, record)}
-		if x.MoveTo == 0 && view.spec != nil && view.group == "" {
-			x.MoveTo = rc.tenancy.moveInstanceWithLead(view, cell, record)
+		if x.MoveTo == 0 && followsLead {
+			x.MoveTo = rc.tenancy.moveWithLead(view, cell)
 		}
 		x.Awaited = rc.jobs.isAwaited(view, cell, record)
 		x.Displaced = w.Rivals[cell] && rc.views.hasRival(view, cell, record)

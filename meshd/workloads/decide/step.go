@@ -116,7 +116,7 @@ func (p *pass) reserve(r *replica, c *choice) {
 		// whyRelease would give the reservation up at once.
 	case c.cell.ID != p.Self:
 		p.plan.Claims = append(p.plan.Claims, Claim{c.cell.ID, &c.revision.Needs})
-	case p.MayStart:
+	case p.MayStart && !p.LeavesWithLead:
 		p.plan.Steps = append(p.plan.Steps, Step{Reserve, reason, record})
 	}
 }

@@ -27,6 +27,7 @@ func TestCasesThatFoundBugs(t *testing.T) {
 		"a voter without meshd does not count":              "shop on three-hosts with seed 10: kill-meshd next, wait 1.7s, full-disk home",
 		"a stopping host asks for its volume back":          "blog on three-hosts with seed 10: reboot home for 30s, wait 1.7s, kill-meshd next",
 		"a member that follows its lead restarts in a loop": "shop on three-hosts with seed 4: restart-web, wait 1.9s, full-disk home",
+		"so does one that was replaced on a third host":     "blog on three-hosts with seed 13: cut-link home, wait 1.4s, drain home for 3s",
 		"a slow spare slows every commit":                   "shop on two-hosts with seed 1: slow-disk next",
 		"a volume stays with a host without meshd":          "shop on three-hosts with seed 1: kill-meshd home",
 		"a drained survivor takes no work":                  "shop on two-hosts with seed 1: drain next, wait 5s, power-cut home",
