@@ -9,6 +9,12 @@ var sickMutants = []mutant{
 		suite: suite{"volumed/blockd/replica", "TestAStutteringOwnerLeaves"},
 	},
 	{
+		name:  "casting-rest-counts-as-a-stuck-commit",
+		file:  "volumed/blockd/replica/rest.go",
+		edits: []edit{{"r.casting.advanced = sent", ""}},
+		suite: suite{"volumed/blockd/replica", "TestTheFirstWriteAfterARest"},
+	},
+	{
 		name:  "casting-idle-spare-is-backed-off",
 		file:  "volumed/blockd/replica/renewal.go",
 		edits: []edit{{"&& hasLagged", "&& (hasLagged || true)"}},

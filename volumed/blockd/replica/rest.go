@@ -121,6 +121,9 @@ func (rest *Rest) Beats(sent time.Duration) (list []Beat) {
 		rest.promised = map[uint64]time.Duration{}
 	}
 
+	// No commit has waited during the rest. Otherwise the next write could seem stuck, and cost the volume its second copy.
+	r.casting.advanced = sent
+
 	rest.sent = sent
 	r.promise(r.id) // see Tick
 	rest.countPromises()

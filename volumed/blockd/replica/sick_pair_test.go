@@ -120,6 +120,13 @@ func simulateSickPair(seed uint64) error {
 	return p.failure
 }
 
+// With this seed, the first tick after a rest finds a write that only the owner has stored so far.
+func TestTheFirstWriteAfterARestLeavesTheTicketFree(t *testing.T) {
+	if err := simulateSickPair(600177); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestTwoReplicasGoOnWhileEitherIsSick(t *testing.T) {
 	seeds := cmp.Or(*seedCount, uint64(testenv.Size(testenv.Seeds(20), 2000)))
 	for seed := *firstSeed; seed < *firstSeed+seeds; seed++ {
