@@ -12,7 +12,7 @@ var sickMutants = []mutant{
 		name:  "casting-rest-counts-as-a-stuck-commit",
 		file:  "volumed/blockd/replica/rest.go",
 		edits: []edit{{"r.casting.advanced = sent", ""}},
-		suite: suite{"volumed/blockd/replica", "TestTheFirstWriteAfterARest"},
+		suite: suite{"volumed/blockd/replica", "TestTheFirstTickAfterARest"},
 	},
 	{
 		name:  "casting-idle-spare-is-backed-off",

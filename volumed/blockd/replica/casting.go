@@ -202,8 +202,10 @@ func (c *castingVote) lead() error {
 
 // isNeeded reports whether a leader has a reason to go on without another voter.
 func (c *castingVote) isNeeded() bool {
+	// Beats are so far apart that the tick after one would count a single unread answer as silence.
+	awaitsAnswer := c.now()-c.Rest.sent <= IdleTickInterval+tickJitter
 	isUnfit := func(m store.Member) bool {
-		isSilent := c.now()-max(c.members.heard[m.Replica], c.elected) >= claimDelay
+		isSilent := c.now()-max(c.members.heard[m.Replica], c.elected) >= claimDelay && !awaitsAnswer
 		return m.Voter && m.Replica != c.id && (isSilent || c.space.isShort(m.Replica))
 	}
 	isStuck := c.now()-c.advanced >= commitTimeout

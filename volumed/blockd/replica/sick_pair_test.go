@@ -120,10 +120,14 @@ func simulateSickPair(seed uint64) error {
 	return p.failure
 }
 
-// With this seed, the first tick after a rest finds a write that only the owner has stored so far.
-func TestTheFirstWriteAfterARestLeavesTheTicketFree(t *testing.T) {
-	if err := simulateSickPair(600177); err != nil {
-		t.Fatal(err)
+func TestTheFirstTickAfterARestLeavesTheTicketFree(t *testing.T) {
+	for situation, seed := range map[string]uint64{
+		"only the owner has stored a write so far": 600177,
+		"the answer to the last beat is unread":    601906,
+	} {
+		if err := simulateSickPair(seed); err != nil {
+			t.Errorf("%s: %v", situation, err)
+		}
 	}
 }
 
