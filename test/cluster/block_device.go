@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -41,9 +42,22 @@ func LiftDirtyLimits(directory string) {
 	mounts, _ := mountinfo.GetMounts(mountinfo.PrefixFilter(directory)) // a limit only costs speed
 	for _, m := range mounts {
 		if m.Major == loopMajor {
-			settings := fmt.Sprintf("/sys/class/bdi/%d:%d/", m.Major, m.Minor)
-			_ = os.WriteFile(settings+"max_ratio", []byte("100"), 0)
-			_ = os.WriteFile(settings+"strict_limit", []byte("0"), 0) // missing before Linux 6.2
+			liftDirtyLimit(fmt.Sprintf("/sys/class/bdi/%d:%d", m.Major, m.Minor))
 		}
 	}
+}
+
+// liftLimitsOfFreeDevices is like LiftDirtyLimits for the loop devices that are not in use.
+func liftLimitsOfFreeDevices() {
+	devices, _ := filepath.Glob("/sys/block/loop*") // the pattern is valid
+	for _, device := range devices {
+		if _, err := os.Stat(device + "/loop"); errors.Is(err, os.ErrNotExist) {
+			liftDirtyLimit(device + "/bdi")
+		}
+	}
+}
+
+func liftDirtyLimit(settings string) {
+	_ = os.WriteFile(settings+"/max_ratio", []byte("100"), 0)
+	_ = os.WriteFile(settings+"/strict_limit", []byte("0"), 0) // missing before Linux 6.2
 }

@@ -150,6 +150,7 @@ func (h *Host) PowerOff() error {
 		return err
 	}
 
+	defer liftLimitsOfFreeDevices() // its volumes were mounted in its own namespace
 	return WaitFor(context.Background(), hostTimeout, h.Name+" to lose power", func(context.Context) error {
 		if h.keeper() != 0 || h.diskInUse() {
 			return errors.New("its disk is still in use")
