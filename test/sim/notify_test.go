@@ -302,8 +302,8 @@ func TestAFullDiskIsNotifiedOnce(t *testing.T) {
 		w.Node(0).SetDiskFull(true)
 		run(t, w, time.Minute)
 
-		for range 60 { // the first write fails long after the disk has filled
-			w.Node(0).Cell().RaiseAlarm(api.AlarmStateUnwritable.Critical("cannot write", ""))
+		for range 60 { // a daemon's first write fails long after the disk has filled
+			w.Node(0).Cell().RaiseAlarm(api.AlarmCleanupFailing.Critical("cannot write", ""))
 			run(t, w, time.Second)
 		}
 		if got := hook.received; len(got) != 1 || got[0].Code != api.AlarmDiskFull {
