@@ -268,7 +268,8 @@ func (j *job) plan(ctx context.Context, captures []*capture, destination uint64)
 
 		// A volume that the last full backup lacks gets its archive now.
 		hasArchive := full != nil && c.last.in != nil && !c.last.origin.Time.Before(full.Time)
-		mayBuild := hasArchive && !j.Full && !j.distrusted[c.Name] && !j.catalog.needsNewBase(c.Name, unforced)
+		mayUseArchive := hasArchive && !j.Full && !j.distrusted[c.Name]
+		mayBuild := mayUseArchive && !j.catalog.needsNewBase(c.Name, unforced)
 		switch {
 		case mayBuild && c.Content == c.last.Content:
 			c.link = link{piece: pieceNone, from: c.last.holder()}

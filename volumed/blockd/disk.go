@@ -115,10 +115,11 @@ func (h *hostDisk) getsFreedSpace(disk diskbudget.Disk) bool {
 }
 
 func (h *hostDisk) assignReserve(v *volume, borrow bool) {
+	hasExpired := time.Since(h.assigned) > reserveTimeSlice || time.Since(h.wanted) > reserveTimeout
 	switch borrower := h.borrower.Load(); {
 	case borrow && borrower == v:
 		h.wanted = time.Now()
-	case borrow && (borrower == nil || time.Since(h.assigned) > reserveTimeSlice || time.Since(h.wanted) > reserveTimeout):
+	case borrow && (borrower == nil || hasExpired):
 		h.borrower.Store(v)
 		h.assigned = time.Now()
 		h.wanted = h.assigned

@@ -290,10 +290,11 @@ func (k *keeper) obey() {
 // checkAbort returns the reason to abort the mount now, or nil.
 func (k *keeper) checkAbort() error {
 	stalled := time.Since(k.lease)
+	isUnused := !k.report.Mounted && k.running == "" && !k.isWithJob
 	switch {
 	case k.order.Goal == holder.Abort:
 		return errors.New(cmp.Or(k.order.Problem, "blockd has aborted the mount"))
-	case k.closing && !k.report.Mounted && k.running == "" && !k.isWithJob:
+	case k.closing && isUnused:
 		return errUnmounted
 	case !k.unmountable.IsZero() && time.Since(k.unmountable) > damagedWait && k.access.busy.TryLock():
 		return errors.New(k.report.Problem)
