@@ -274,6 +274,23 @@ func TestTheStoreIsSavedWhenAReplicaJoins(t *testing.T) {
 	}
 }
 
+func TestReplicasStayHealthyWhenAFollowerReportsNewMembersFirst(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(2)
+
+	s := c.status(1, 2, 1, 2, 3)
+	s.MembersIndex++
+	for _, m := range s.Members {
+		m.Current = false // only a leader knows
+	}
+	c.c.HelperStatus(s)
+	c.wait(time.Second)
+
+	if alarm := c.alarm(api.AlarmVolumeDegraded); alarm.Text != "" {
+		t.Fatalf("got the alarm %q, want none", alarm.Text)
+	}
+}
+
 func TestAVolumeIsNotCreatedIfItMayExist(t *testing.T) {
 	for name, arrange := range map[string]func(*cell){
 		"a dead cell has it":         func(c *cell) { c.report(2, c.status(2, 2, 2)); c.kill(2) },
