@@ -144,7 +144,7 @@ func scale(spec *workload.Spec, replicas uint16) error {
 			"  To give each its own volume, set replicas under x-colloid in the Compose file.")
 	}
 
-	spec.SetReplicas(replicas, false)
+	spec.ScaleTo(replicas)
 	return nil
 }
 

@@ -254,7 +254,7 @@ func runningSpec(s *client.Session, registers *client.Registers, h *deploy.Histo
 // withoutRun returns a job that does not run, and for which nothing waits, until its file is applied again.
 func withoutRun(job *workload.Spec) *workload.Spec {
 	spec := *job
-	spec.SetReplicas(0, false)
+	spec.ScaleTo(0)
 	return &spec
 }
 

@@ -40,7 +40,7 @@ func TestDeployKeyClaimsNothingOutsideItsPrefix(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		if err := ci.maySign(&Statement{Subject: "spread.ci-app", Value: value}, false); (err == nil) != test.allowed {
+		if err := ci.maySign(&Statement{Subject: "spread.ci-app", Value: value}); (err == nil) != test.allowed {
 			t.Errorf("%s: got %v, want allowed %t", name, err, test.allowed)
 		}
 	}

@@ -38,7 +38,7 @@ func TestDeployKeyCopiesAndDeletesOnlyWithTheRight(t *testing.T) {
 		{copier, removing("bank-db-0"), false},
 		{copier, removing("pr-0"), false}, // of a workload named pr
 	} {
-		if err := c.operator.maySign(c.statement, false); (err == nil) != c.isAllowed {
+		if err := c.operator.maySign(c.statement); (err == nil) != c.isAllowed {
 			t.Errorf("%v signs %s: %v", c.operator.Copies, c.statement.Subject, err)
 		}
 	}

@@ -27,7 +27,7 @@ func TestDeployKeyRoutesOnlyItsHosts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := o.maySign(&Statement{Subject: "spread.shop-a", Value: value}, false); (err == nil) != allowed {
+		if err := o.maySign(&Statement{Subject: "spread.shop-a", Value: value}); (err == nil) != allowed {
 			t.Errorf("%s: %v", host, err)
 		}
 	}

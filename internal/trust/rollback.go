@@ -65,5 +65,5 @@ func (l *Store) checkClaim(key string, raw []byte) error {
 	if !isClaimed {
 		return nil
 	}
-	return o.maySign(&Statement{Subject: key, Value: raw}, false)
+	return o.maySign(&Statement{Subject: key, Value: raw})
 }

@@ -68,14 +68,20 @@ func (o Operator) Covers(name string) bool {
 // admin can always supersede it.
 const deployRevisionMax = 1 << 52
 
-// maySign checks the role. ordered means that s must come from the control plane.
-func (o Operator) maySign(s *Statement, ordered bool) error {
+// mayOrder checks the role for a statement that must come from the control plane. Not even an admin may bypass the
+// control plane, which must order every change of a workload.
+func (o Operator) mayOrder() error {
+	if o.Role != RoleControl {
+		return errors.New("it was not committed by the control plane")
+	}
+	return nil
+}
+
+// maySign checks the role for any other statement.
+func (o Operator) maySign(s *Statement) error {
 	_, name, isWorkload := workload.SplitKey(s.Subject)
 	switch {
-	case ordered && o.Role != RoleControl:
-		// Not even an admin may bypass the control plane, which must order every change of a workload.
-		return errors.New("it was not committed by the control plane")
-	case ordered, o.Role == RoleAdmin:
+	case o.Role == RoleAdmin:
 		return nil
 	case o.Role == RoleDeploy && s.Revision > deployRevisionMax:
 		// A leaked key could otherwise sign the highest revision, and no admin could then stop its workload.
@@ -102,7 +108,7 @@ func (o Operator) MayDeploy(key string, spec []byte) error {
 	if _, _, isWorkload := workload.SplitKey(key); !isWorkload {
 		return fmt.Errorf("%.100q is not a workload", key)
 	}
-	return o.maySign(&Statement{Subject: key, Value: spec}, false)
+	return o.maySign(&Statement{Subject: key, Value: spec})
 }
 
 // MayCopy reports whether a deploy key may read a project's data into its own.
@@ -523,7 +529,11 @@ func (l *Store) checks(s *Statement, ordered bool) (checks []Check) {
 	}
 
 	o, listed := l.Entry(s.Signer)
-	refusal, unfrozen := o.maySign(s, ordered), "not frozen"
+	unfrozen := "not frozen"
+	refusal := o.maySign(s)
+	if ordered {
+		refusal = o.mayOrder()
+	}
 
 	// The revisions from before a freeze must keep running and failing over, also on a host that first sees them during
 	// it. Such a revision names the freeze, or has an index up to the one at which the control plane was frozen.

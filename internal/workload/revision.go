@@ -21,7 +21,7 @@ func RolledBack(old, current *Spec) *Spec {
 func SameDefinition(a, b *Spec) bool {
 	digest := func(bare Spec) uint64 {
 		bare.State = State{}
-		bare.SetReplicas(0, false)
+		bare.ScaleTo(0)
 		bare.DependsOn = slices.Clone(bare.DependsOn)
 		for i := range bare.DependsOn {
 			bare.DependsOn[i].Outdated = 0

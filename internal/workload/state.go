@@ -57,6 +57,9 @@ func (s *Spec) SetReplicas(replicas uint16, everyCell bool) {
 	s.Stop = Stop{LastCells: s.LastCells}
 }
 
+// ScaleTo is SetReplicas for a fixed number, which does not follow the number of cells.
+func (s *Spec) ScaleTo(replicas uint16) { s.SetReplicas(replicas, false) }
+
 // Stopped returns a spec as `colloid stop` leaves it.
 func Stopped(running *Spec) *Spec {
 	spec := new(*running)

@@ -265,7 +265,11 @@ func encodeVolumeOptions(w *tlvWriter, kind byte, s *Spec) {
 func decodeVolumeOptions(r *reader, s *Spec) {
 	if i := r.uvarint(); i < uint64(len(s.Volumes)) {
 		s.Volumes[i].VolumeOptions = VolumeOptions{
-			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()), uint16(r.uvarint()), false,
+			EverySeconds:       uint16(r.uvarint()),
+			Keep:               uint8(r.uvarint()),
+			FreezeMilliseconds: uint32(r.uvarint()),
+			SizeMiB:            uint32(r.uvarint()),
+			HistoryHours:       uint16(r.uvarint()),
 		}
 		s.Volumes[i].NoWriteBack = len(r.rest) > 0 && r.byte() != 0
 	}

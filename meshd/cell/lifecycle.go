@@ -84,7 +84,7 @@ func (h lifecycleHost) Record(id wire.CellID) lifecycle.Record {
 
 func (h lifecycleHost) Admit(key identity.PublicKey) []byte { return h.c.membership.Admit(key) }
 func (h lifecycleHost) Revoked(id wire.CellID) bool         { return h.c.membership.Revoked(id) }
-func (h lifecycleHost) MergeAdmission(record []byte)        { h.c.mergeMembership(0, record, true) }
+func (h lifecycleHost) MergeAdmission(record []byte)        { h.c.mergeTrustedMembership(0, record) }
 
 func (h lifecycleHost) Admitted() bool {
 	h.c.membership.Update()

@@ -81,7 +81,7 @@ func (h transportHost) Briefed(from identity.PublicKey, records []byte) (unappli
 	if !c.lifecycle.Boot().FirstSync {
 		c.mergeMembership(from.ID(), records, c.allowed(from))
 	} else if c.lifecycle.SavedPeer(from.ID()) {
-		c.mergeMembership(from.ID(), records, true)
+		c.mergeTrustedMembership(from.ID(), records)
 	}
 	return h.unappliedRevocations(records)
 }
@@ -114,6 +114,10 @@ func (h transportHost) Refused(peer, revoked wire.CellID) { h.c.membership.NoteD
 
 func (h membershipHost) HasRevocations(peer wire.CellID) bool {
 	return h.c.transport.HasRevocations(peer)
+}
+
+func (c *Cell) mergeTrustedMembership(from wire.CellID, raw []byte) {
+	c.mergeMembership(from, raw, true)
 }
 
 // mergeMembership stores the records of a briefing, and applies each before it reads the next. Unless trusted is set,
@@ -178,5 +182,5 @@ func (c *Cell) admitByPredecessor() {
 	dot := wire.Dot{Actor: id, Sequence: 1} // precedes all of its runs
 	signer := identity.Records{Identity: predecessor, Cluster: c.lifecycle.ClusterID()}
 	record := c.signatures.record(name, value, signer.Proof(name, dot, value), dot)
-	c.mergeMembership(0, wire.AppendStateRecord(nil, record), true)
+	c.mergeTrustedMembership(0, wire.AppendStateRecord(nil, record))
 }

@@ -52,7 +52,7 @@ func (r *resync) startWanted() {
 	}
 
 	for i, peer := range r.sessionsWanted {
-		if r.sessions.Start(r.now(), peer, false) {
+		if r.sessions.Start(r.now(), peer) {
 			r.sessionsWanted = slices.Delete(r.sessionsWanted, i, i+1)
 			return
 		}

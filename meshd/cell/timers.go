@@ -195,21 +195,22 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 // antiEntropyRound syncs with a random live peer. Every tenth round picks a dead one, which heals partitions.
 func (c *Cell) antiEntropyRound() {
 	c.schedule.rounds++
-	wantDead := c.schedule.rounds%10 == 0
-	pick := func(dead bool) bool {
-		var buffer [1]*member
-		picked := c.members.Random(c.config.Random, 1, buffer[:0], func(m *member) bool {
-			return (m.MemberState == schema.Dead) != dead // skips the other kind
-		})
-		if len(picked) == 0 {
-			return false
-		}
+	isDead := func(m *member) bool { return m.MemberState == schema.Dead }
+	isLive := func(m *member) bool { return !isDead(m) }
 
-		c.sessions.Start(c.now, picked[0].ID, false)
-		return true
+	var buffer [1]*member
+	pickExcept := func(skip func(*member) bool) []*member { return c.members.Random(c.config.Random, 1, buffer[:0], skip) }
+
+	var picked []*member
+	if c.schedule.rounds%10 == 0 {
+		picked = pickExcept(isLive)
 	}
-	if !pick(wantDead) && wantDead {
-		pick(false)
+	if len(picked) == 0 {
+		picked = pickExcept(isDead)
+	}
+
+	if len(picked) > 0 {
+		c.sessions.Start(c.now, picked[0].ID)
 	}
 }
 

@@ -225,7 +225,7 @@ func (ps *prefetches) prefetchForMove(view *workloadView, from wire.CellID, inst
 	case ps.secrets.available(view.key, r.spec):
 		ps.request(view, p)
 	default:
-		ps.views.bodiless.set(view, true)
+		ps.views.bodiless.add(view)
 	}
 
 	return p

@@ -436,7 +436,7 @@ func graceOf(actual *reconcile.Actual) time.Duration {
 
 // command sends runnerd the outstanding commands for a workload's instances, and repeats those without an answer.
 func (sv *supervisor) command(view *workloadView) {
-	sv.views.crowded.set(view, false) // makeRoom sets it again if a start still has to wait
+	delete(sv.views.crowded, view) // makeRoom sets it again if a start still has to wait
 	for _, l := range view.local {
 		action, isDue := sv.actionFor(view, l)
 		if !isDue {
@@ -450,7 +450,7 @@ func (sv *supervisor) command(view *workloadView) {
 		if action.Kind == reconcile.Start {
 			isFilled := sv.secrets.fillEnvironment(&action)
 			if !isFilled {
-				sv.views.bodiless.set(view, true) // it is queued again when secrets and files arrive
+				sv.views.bodiless.add(view) // it is queued again when secrets and files arrive
 				continue
 			}
 		}
@@ -562,7 +562,7 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 	}
 
 	if !free {
-		sv.views.crowded.set(view, true)
+		sv.views.crowded.add(view)
 	}
 
 	return free

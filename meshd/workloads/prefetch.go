@@ -104,7 +104,7 @@ func (v *workloadView) findPrefetch(slot uint16, digest uint64) *prefetch {
 
 // prefetch requests what the plan needs, and withdraws the rest.
 func (ps *prefetches) prefetch(view *workloadView) {
-	ps.waiting.set(view, false)
+	delete(ps.waiting, view)
 	for _, p := range view.prefetches {
 		// A reservation keeps its prefetch, and a cell that may not start anything keeps all those of a workload that
 		// still has a spec. The others are withdrawn at the end, unless need marks them again.
@@ -175,7 +175,7 @@ func (ps *prefetches) prefetchForFailover(view *workloadView) {
 		return
 	}
 	if !ps.secrets.available(view.key, view.spec) {
-		ps.views.bodiless.set(view, true)
+		ps.views.bodiless.add(view)
 		return
 	}
 	if ps.count >= failoverImagesMax && view.findPrefetch(slot, view.digest) == nil {
@@ -222,7 +222,7 @@ func (ps *prefetches) request(view *workloadView, p *prefetch) {
 
 	overFailoverLimit := p.purpose == forFailover && failovers >= failoverPrefetchesMax
 	if len(ps.outstanding) >= reconcile.PreparesMax || overFailoverLimit {
-		ps.waiting.set(view, true)
+		ps.waiting.add(view)
 		return
 	}
 

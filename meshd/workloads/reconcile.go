@@ -55,7 +55,7 @@ type reconciler struct {
 // reconcile decides about a workload and acts. It returns the work done, and whether the decision has come to rest.
 func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 	rc.supervisor.followHost(view)
-	rc.views.bodiless.set(view, false)
+	delete(rc.views.bodiless, view)
 	if rc.cells.mode.acts {
 		rc.archive.discardStale(view)
 		rc.recordLasting(view)
@@ -421,7 +421,7 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 
 	if !rc.secrets.available(view.key, spec) {
 		x.Gated = true
-		rc.views.bodiless.set(view, true)
+		rc.views.bodiless.add(view)
 		// A replica with volumes is not worth moving for a slow transfer.
 		if len(spec.Volumes) == 0 && rc.elapsed(view, l.since, bodyTimeout) {
 			rc.denials.publishDenial(view, schema.CellDenial{Digest: record.Digest, Reason: blobs.ErrMissing.Error(), LacksFiles: true})

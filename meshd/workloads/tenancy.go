@@ -216,8 +216,9 @@ func (ty *tenancy) request(view *workloadView, slot uint16, tenants []tenant) *p
 
 	request.Distance = func(c *placement.Cell) int { return ty.ownership.distance(view, slot, c.ID) }
 	request.Preference = func(c *placement.Cell) (worst int) {
+		const isThere = false
 		for i := range tenants {
-			worst = max(worst, placement.LimitPreference(tenants[i].spec, c, false))
+			worst = max(worst, placement.LimitPreference(tenants[i].spec, c, isThere))
 		}
 		return worst
 	}

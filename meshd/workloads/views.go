@@ -30,10 +30,12 @@ const (
 
 type viewSet map[*workloadView]struct{}
 
+func (s viewSet) add(view *workloadView) { s[view] = struct{}{} }
+
 // set adds or removes a view.
 func (s viewSet) set(view *workloadView, member bool) {
 	if member {
-		s[view] = struct{}{}
+		s.add(view)
 	} else {
 		delete(s, view)
 	}
@@ -293,7 +295,7 @@ func (sp *specs) setSpec(view *workloadView, r revision) {
 	}
 
 	sp.queue.enqueueNeighbours(view)
-	sp.index(view, false)
+	sp.removeFromIndexes(view)
 
 	// The new revision has met no condition yet, and the plans of dependent workloads assumed that it had.
 	if r.digest != view.digest && view.progress != (job.Progress{}) {
@@ -308,13 +310,16 @@ func (sp *specs) setSpec(view *workloadView, r revision) {
 	sp.views.keysNeeded.replace(view.spec, r.spec)
 	view.spec, view.raw, view.digest, view.demand = r.spec, r.raw, r.digest, nil
 	view.finishesRun = sp.hasEarlierRun(view)
-	sp.index(view, true)
+	sp.addToIndexes(view)
 	sp.queue.enqueueNeighbours(view)
 
 	for _, changed := range sp.watchers {
 		changed(view.name)
 	}
 }
+
+func (sp *specs) addToIndexes(view *workloadView)      { sp.index(view, true) }
+func (sp *specs) removeFromIndexes(view *workloadView) { sp.index(view, false) }
 
 // index enters a workload in the indexes, or removes it.
 func (sp *specs) index(view *workloadView, present bool) {

@@ -22,7 +22,7 @@ var ErrInvalidDiskSize = errors.New("the backup has an invalid size")
 
 // Receive answers OPERATION_RECEIVE. exclusively runs work that changes the replica.
 func (d Download) Receive(ctx context.Context, exclusively func(work func() error) error) error {
-	return d.withStore(false, func(store *cas.Store) error {
+	return d.withStore(mayEvictSnapshots, func(store *cas.Store) error {
 		read := d.readDiskFiles
 		if d.Request.DiskSize == 0 {
 			read = d.readFileChain
@@ -38,7 +38,7 @@ func (d Download) Receive(ctx context.Context, exclusively func(work func() erro
 
 // Verify answers OPERATION_VERIFY. Its chain comes from conn, and not by a transfer.
 func (d Download) Verify(ctx context.Context, conn *volumepb.Conn) error {
-	return d.withStore(true, func(store *cas.Store) error {
+	return d.withStore(sparesSnapshots, func(store *cas.Store) error {
 		chain := upload(conn)
 		defer chain.Close()
 
@@ -55,7 +55,7 @@ func (d Download) ServeFiles(ctx context.Context, conn *volumepb.Conn) error {
 		return explainFull(d.withDisk(ctx, lost, func(root string) error { return ServeTree(ctx, conn, d.Request, root, lost) }))
 	}
 
-	return d.withStore(true, func(store *cas.Store) error {
+	return d.withStore(sparesSnapshots, func(store *cas.Store) error {
 		s, err := d.readFileChain(ctx, store)
 		if err != nil {
 			return err
@@ -77,9 +77,17 @@ func ServeTree(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, ro
 	return volume.ConfirmReads(root)
 }
 
+// spaceUse says whether a temporary store may fill the disk so far that the host evicts snapshots.
+type spaceUse int
+
+const (
+	sparesSnapshots spaceUse = iota
+	mayEvictSnapshots
+)
+
 // withStore gives work a temporary store. So a slow download holds up no snapshot, and no chunk that the host happens to have can
-// hide that the backup lacks it. With sparesHistory, the store causes the eviction of no snapshot.
-func (d Download) withStore(sparesHistory bool, work func(*cas.Store) error) error {
+// hide that the backup lacks it.
+func (d Download) withStore(use spaceUse, work func(*cas.Store) error) error {
 	directory := d.Replica.Temporary()
 	defer disk.RemoveTemporary(directory)
 
@@ -89,7 +97,7 @@ func (d Download) withStore(sparesHistory bool, work func(*cas.Store) error) err
 	}
 
 	store.Reserve = d.Host.Policy().Reserve
-	if sparesHistory {
+	if use == sparesSnapshots {
 		space, err := diskbudget.Measure(directory)
 		if err != nil {
 			return err

@@ -285,14 +285,15 @@ func (t *Table) AcceptCookie(p *Peer, reply []byte) bool {
 //	request 1 | Ed25519 key 32 | mac1 16
 const identifySize = 1 + identity.PublicSize + macSize
 
-// Identify returns the payload of an IDENTIFY with this cell's key. A request asks for the recipient's in return.
-func (t *Table) Identify(request bool) []byte {
-	payload := []byte{0}
-	if request {
-		payload[0] = 1
-	}
+// IdentifyRequest returns the payload of an IDENTIFY that has this cell's key, and asks for the recipient's in return.
+func (t *Table) IdentifyRequest() []byte { return t.identify(1) }
+
+// IdentifyReply returns the payload of an IDENTIFY that only has this cell's key.
+func (t *Table) IdentifyReply() []byte { return t.identify(0) }
+
+func (t *Table) identify(request byte) []byte {
 	own := t.config.Identity.Public()
-	return t.flood.sign(wire.TypeIdentify, 0, append(payload, own[:]...))
+	return t.flood.sign(wire.TypeIdentify, 0, append([]byte{request}, own[:]...))
 }
 
 // ParseIdentify decodes an IDENTIFY from this cluster. The key is only a claim until a handshake proves it.

@@ -191,7 +191,7 @@ func (k *connector) connect(to wire.CellID, via nextHop, interval time.Duration)
 
 	switch {
 	case peer == nil:
-		k.sendVia(to, via, k.t.plain(wire.TypeIdentify, 0, k.sessions.Identify(true)))
+		k.sendVia(to, via, k.t.plain(wire.TypeIdentify, 0, k.sessions.IdentifyRequest()))
 	case !peer.Ready(now) || peer.RenewalDue(now):
 		k.initiate(peer, via)
 	default:
@@ -281,7 +281,7 @@ func (k *connector) receiveIdentify(via nextHop, sender wire.CellID, payload []b
 		return
 	}
 	if request {
-		k.answer(sender, via, k.t.plain(wire.TypeIdentify, 0, k.sessions.Identify(false)))
+		k.answer(sender, via, k.t.plain(wire.TypeIdentify, 0, k.sessions.IdentifyReply()))
 		return
 	}
 	if via.Relay == 0 {

@@ -19,9 +19,9 @@ func TestSimultaneousBegin(t *testing.T) {
 			n := newNetwork(t, uint64(gap), 2)
 			n.cells[1].write("spread.one", "1")
 			n.cells[2].write("spread.two", "2")
-			n.cells[1].sessions.Start(n.now, 2, bootstrapping == 1)
+			n.cells[1].start(n.now, 2, bootstrapping == 1)
 			n.now = n.now.Add(time.Duration(gap) * time.Millisecond)
-			n.cells[2].sessions.Start(n.now, 1, bootstrapping == 2)
+			n.cells[2].start(n.now, 1, bootstrapping == 2)
 			n.settle(time.Minute)
 			n.equal()
 
@@ -45,10 +45,10 @@ func TestTwoIncomingSessions(t *testing.T) {
 	load(n.cells[1].store, 2000, 1)
 	for id := wire.CellID(2); id <= 5; id++ {
 		n.cells[id].write(fmt.Sprintf("spread.of%d", id), "v")
-		n.cells[id].sessions.Start(n.now, 1, true)
+		n.cells[id].sessions.StartBootstrap(n.now, 1)
 	}
 
-	if n.cells[2].sessions.Start(n.now, 3, false) {
+	if n.cells[2].sessions.Start(n.now, 3) {
 		t.Fatal("two outgoing sessions")
 	}
 
@@ -71,7 +71,7 @@ func TestTwoIncomingSessions(t *testing.T) {
 func TestSilentPeer(t *testing.T) {
 	n := newNetwork(t, 1, 1)
 	a := n.cells[1].sessions
-	if !a.Start(n.now, 77, false) || a.Start(n.now, 78, false) || !a.Running(77) {
+	if !a.Start(n.now, 77) || a.Start(n.now, 78) || !a.Running(77) {
 		t.Fatal("start")
 	}
 
@@ -83,11 +83,11 @@ func TestSilentPeer(t *testing.T) {
 	if took := n.now.Sub(begun); took > silenceMax {
 		t.Fatalf("gave up after %v", took)
 	}
-	if a.Start(n.now, 1, false) || a.Start(n.now, 0, false) {
+	if a.Start(n.now, 1) || a.Start(n.now, 0) {
 		t.Fatal("started a session with itself or an invalid ID")
 	}
 
-	if !a.Start(n.now, 78, false) {
+	if !a.Start(n.now, 78) {
 		t.Fatal("cannot begin again")
 	}
 
@@ -103,7 +103,7 @@ func TestPeerRestartsInTheMiddle(t *testing.T) {
 		n := newNetwork(t, 1, 2)
 		load(n.cells[1].store, 3000, 1)
 		load(n.cells[2].store, 3000, 1_000_000)
-		n.cells[1].sessions.Start(n.now, 2, false)
+		n.cells[1].sessions.Start(n.now, 2)
 
 		for range 300 {
 			n.step(clock.Never - 1)
@@ -112,7 +112,7 @@ func TestPeerRestartsInTheMiddle(t *testing.T) {
 		p := n.cells[restarting]
 		n.renew(p)
 		began := n.now
-		p.sessions.Start(n.now, 3-restarting, true)
+		p.sessions.StartBootstrap(n.now, 3-restarting)
 
 		for p.bootstrap == 0 && n.step(began.Add(time.Minute)) {
 		}
@@ -308,7 +308,7 @@ func TestFullStoreAcknowledgesNothing(t *testing.T) {
 	n.renew(n.cells[2])
 	load(n.cells[1].store, 200, 1)
 	n.cells[1].write("spread.x", "x")
-	n.cells[1].sessions.Start(n.now, 2, false)
+	n.cells[1].sessions.Start(n.now, 2)
 
 	for end := n.now.Add(2 * time.Second); n.step(end); {
 	}
@@ -384,7 +384,7 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 
 	begin := wire.AppendBegin(nil, wire.Begin{KeyCount: 1, Root: store.Root()})
 	session := func() {
-		if !a.Start(now, 2, false) {
+		if !a.Start(now, 2) {
 			t.Fatal("not started")
 		}
 		a.Receive(now, 2, wire.Header{Type: wire.TypeAEBegin, Nonce: nonce}, begin)
@@ -430,7 +430,7 @@ func TestSameSeedSameRun(t *testing.T) {
 
 		for _, id := range n.ids {
 			n.cells[id].sessions.SetMembers(n.ids)
-			n.cells[id].sessions.Start(n.now, id%4+1, false)
+			n.cells[id].sessions.Start(n.now, id%4+1)
 		}
 
 		n.settle(11 * time.Minute)
@@ -476,7 +476,7 @@ func TestAbandonEndsSilentSessions(t *testing.T) {
 	load(n.cells[2].store, 5000, 1)
 	load(n.cells[3].store, 5000, 2)
 	a := n.cells[1].sessions
-	n.cells[2].sessions.Start(n.now, 1, false)
+	n.cells[2].sessions.Start(n.now, 1)
 
 	for steps := 0; !a.Running(2); steps++ {
 		if n.step(n.now.Add(time.Second)); steps > 100 {
@@ -485,12 +485,12 @@ func TestAbandonEndsSilentSessions(t *testing.T) {
 	}
 
 	a.Abandon(n.now)
-	if !a.Running(2) || a.Start(n.now, 2, false) {
+	if !a.Running(2) || a.Start(n.now, 2) {
 		t.Fatal("an active session timed out")
 	}
 
 	a.Abandon(n.now.Add(time.Second))
-	if a.Running(2) || !a.Start(n.now, 2, false) {
+	if a.Running(2) || !a.Start(n.now, 2) {
 		t.Fatal("a stalled session blocks a new one with the same peer")
 	}
 

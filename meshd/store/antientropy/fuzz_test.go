@@ -38,7 +38,7 @@ func FuzzReceive(f *testing.F) {
 			return true
 		}
 		if start {
-			p.sessions.Start(n.now, 2, false)
+			p.sessions.Start(n.now, 2)
 		}
 
 		for messages := 0; len(data) >= 3 && messages < 200; messages++ {
@@ -78,7 +78,7 @@ func FuzzReceive(f *testing.F) {
 
 		n.tap = nil
 		honest := n.add(9)
-		honest.sessions.Start(n.now, 1, true)
+		honest.sessions.StartBootstrap(n.now, 1)
 		n.settle(12 * time.Minute)
 		if honest.bootstrap != 1 || honest.store.Root() != p.store.Root() {
 			t.Fatal("a session with an honest peer does not work any more")
@@ -115,7 +115,7 @@ func recorded() (all [][]byte) {
 			return false
 		}
 
-		n.cells[initiator].sessions.Start(n.now, 3-initiator, false)
+		n.cells[initiator].sessions.Start(n.now, 3-initiator)
 		for n.step(clock.Never - 1) {
 		}
 

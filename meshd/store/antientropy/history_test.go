@@ -57,7 +57,7 @@ func (h *history) step() {
 	case 2:
 		h.write(p, name, "")
 	case 3, 4, 5, 6:
-		p.sessions.Start(h.now, h.ids[h.random.IntN(len(h.ids))], false)
+		p.sessions.Start(h.now, h.ids[h.random.IntN(len(h.ids))])
 	case 7:
 		p.sessions.Collect()
 	case 8:

@@ -181,7 +181,7 @@ func (n *network) settle(limit time.Duration) {
 func (n *network) session(from, to wire.CellID) (initiator, responder bool) {
 	a, b := n.cells[from], n.cells[to]
 	a.completed, b.completed = nil, nil
-	if !a.sessions.Start(n.now, to, false) {
+	if !a.sessions.Start(n.now, to) {
 		n.t.Fatal("session not started")
 	}
 	n.settle(11 * time.Minute)
@@ -221,5 +221,13 @@ func (n *network) equal(ids ...wire.CellID) {
 		if n.cells[id].store.Root() != first.Root() {
 			n.t.Fatalf("cell %v differs from cell %v", id, ids[0])
 		}
+	}
+}
+
+func (p *peer) start(now clock.Instant, with wire.CellID, isBootstrap bool) {
+	if isBootstrap {
+		p.sessions.StartBootstrap(now, with)
+	} else {
+		p.sessions.Start(now, with)
 	}
 }

@@ -28,7 +28,7 @@ func TestEndedSessionsFallSilent(t *testing.T) {
 			}
 		}
 
-		n.cells[1].sessions.Start(n.now, 2, false)
+		n.cells[1].sessions.Start(n.now, 2)
 		n.settle(time.Minute)
 		if len(ends) < 2 {
 			t.Fatalf("seed %d: the session did not end: %v", seed, ends)

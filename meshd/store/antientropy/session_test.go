@@ -79,7 +79,7 @@ func TestBootstrapOf100kKeysTakesUnder10Seconds(t *testing.T) {
 	load(n.cells[1].store, 100_000, 1)
 	n.cells[2].write("health.0000000000000002.contact", "here")
 	start, real := n.now, time.Now()
-	if !n.cells[2].sessions.Start(n.now, 1, true) {
+	if !n.cells[2].sessions.StartBootstrap(n.now, 1) {
 		t.Fatal("not started")
 	}
 
@@ -143,7 +143,7 @@ func TestPace(t *testing.T) {
 			return false
 		}
 
-		n.cells[1].sessions.Start(n.now, 2, bootstrap)
+		n.cells[1].start(n.now, 2, bootstrap)
 		n.settle(11 * time.Minute)
 		if bootstrap && len(n.cells[1].completed) != 1 {
 			t.Fatal("not completed")

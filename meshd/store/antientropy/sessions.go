@@ -133,10 +133,15 @@ func New(options Options) *Sessions {
 }
 
 // Start begins a session with peer. It returns false if its previous session, or any session with peer, is running.
-// Completed reports success; failure is silent. A bootstrap session, by which a booting cell syncs, sends at the bulk
-// transfer rate and survives Abandon.
-func (a *Sessions) Start(now clock.Instant, peer wire.CellID, bootstrap bool) bool {
-	return a.initiate(a.slot(0), now, peer, bootstrap)
+// Completed reports success; failure is silent.
+func (a *Sessions) Start(now clock.Instant, peer wire.CellID) bool {
+	return a.initiate(a.slot(0), now, peer, false)
+}
+
+// StartBootstrap is like Start for the session by which a booting cell syncs. It sends at the bulk transfer rate and
+// survives Abandon.
+func (a *Sessions) StartBootstrap(now clock.Instant, peer wire.CellID) bool {
+	return a.initiate(a.slot(0), now, peer, true)
 }
 
 // StartParallel is like Start for a session that an operator waits for. Up to ParallelMax of them run beside the others,

@@ -281,10 +281,10 @@ func (p *pass) isDuplicate(r *replica, x *member) bool {
 
 // othersDown counts the other replicas that do not serve, or that have the right to stop before r.
 //
-// final is set if r is about to stop, and unset if it would only drain. A draining replica may have stopped already, so
-// with final it counts as down. Without final, one with a higher number than r does not, because it will give way.
+// next is what r is about to do: Drain or Stop. A draining replica may have stopped already, so before a Stop it counts
+// as down. Before a Drain, one with a higher number than r does not, because it will give way.
 // Otherwise two replicas that begin to drain together would both resume, again and again.
-func (p *pass) othersDown(r *replica, final bool) (down int) {
+func (p *pass) othersDown(r *replica, next Action) (down int) {
 	for _, other := range p.replicas {
 		if other == r || !other.desired || p.isExcused(other) {
 			continue
@@ -295,7 +295,7 @@ func (p *pass) othersDown(r *replica, final bool) (down int) {
 			if other.id < r.id {
 				return x.ready() && !p.isAwaited(other, x)
 			}
-			willGiveWay := !final && x.serving() && x.cell.Trusted
+			willGiveWay := next == Drain && x.serving() && x.cell.Trusted
 			return x.ready() || willGiveWay
 		})
 		if !serves {
@@ -323,13 +323,13 @@ func (p *pass) isExcused(r *replica) bool {
 }
 
 // withinBudget reports whether r may stop serving without exceeding the limit of unavailable replicas.
-func (p *pass) withinBudget(r *replica, final bool) bool {
-	return p.disabledByTest(ruleStopping) || p.othersDown(r, final) < p.maxUnavailable()
+func (p *pass) withinBudget(r *replica, next Action) bool {
+	return p.disabledByTest(ruleStopping) || p.othersDown(r, next) < p.maxUnavailable()
 }
 
 // overBudget reports whether y would have to wait for a serving instance that the budget protects.
 func (p *pass) overBudget(r *replica, y *member) bool {
-	return r.has(func(x *member) bool { return x.serving() && p.blocks(x, y) }) && !p.withinBudget(r, false)
+	return r.has(func(x *member) bool { return x.serving() && p.blocks(x, y) }) && !p.withinBudget(r, Drain)
 }
 
 // nextReserved returns the step for a reservation: release it, prepare it while another instance is in the way, or
@@ -402,7 +402,7 @@ func (p *pass) whyRelease(r *replica, x *member) Reason {
 // the reason still holds once peers have had time to see that.
 func (p *pass) nextServing(r *replica, x *member) (Action, Reason) {
 	draining := x.State == schema.EndpointDraining
-	reason := p.whyStopServing(r, x, false)
+	reason := p.whyStopServing(r, x, Drain)
 	onlyReplicaMakesWay := reason == MakesWay && p.plan.Desired == 1
 	switch {
 	case reason == "" && draining:
@@ -413,16 +413,16 @@ func (p *pass) nextServing(r *replica, x *member) (Action, Reason) {
 		return Stop, reason // there is neither a budget to share nor a replica to take the traffic
 	case !draining:
 		return Drain, reason
-	case x.Announced && p.whyStopServing(r, x, true) != "":
+	case x.Announced && p.whyStopServing(r, x, Stop) != "":
 		return Stop, reason
 	}
 
 	return 0, ""
 }
 
-// whyStopServing returns the reason to take a serving instance out of service, or "". final is false when the instance
-// would only start draining, and true when it would stop, which counts the budget more strictly; see othersDown.
-func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
+// whyStopServing returns the reason to take a serving instance out of service, or "". next is Drain or Stop, and the latter
+// counts the budget more strictly; see othersDown.
+func (p *pass) whyStopServing(r *replica, x *member, next Action) Reason {
 	switch {
 	case !p.mayChange():
 		return ""
@@ -432,7 +432,7 @@ func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
 		return Duplicate // another instance has already run this revision to its end
 	case r.has(func(y *member) bool { return y.relieves(x) && r.better(y, x) }):
 		return Replaced
-	case p.isAwaited(r, x) && p.withinBudget(r, final):
+	case p.isAwaited(r, x) && p.withinBudget(r, next):
 		return MakesWay
 	case p.sitsOutDrain(r, x):
 		return CellLeaves
