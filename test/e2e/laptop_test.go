@@ -72,11 +72,11 @@ services:
 
 	f.write("password", "sesame")
 	const unconfirmed = "nothing confirms its digest"
-	f.shell("colloid --ssh host1 diff", "only host1 could resolve", unconfirmed)
+	f.shell("colloid --ssh host1 apply --dry-run", "only host1 could resolve", unconfirmed)
 
 	// With the registry's certificate, the laptop resolves the tag itself.
 	f.write("registry.pem", string(f.n.registry.CA))
-	output := f.shell("SSL_CERT_FILE=registry.pem colloid --ssh host1 diff", "is sha256:")
+	output := f.shell("SSL_CERT_FILE=registry.pem colloid --ssh host1 apply --dry-run", "is sha256:")
 	output += f.shell("colloid apply -f - --wait <compose.yaml", "is sha256:", "shop-db created")
 	if strings.Contains(output, unconfirmed) {
 		f.t.Errorf("neither the laptop's answer nor that of two hosts needs a warning:\n%s", output)
