@@ -157,7 +157,7 @@ func TestOnlyTheJoinerIsReachable(t *testing.T) {
 	for _, kinds := range [][]NATKind{
 		{PortRestricted, Public}, {Symmetric, Public}, {DoubleNAT, OneToOne}, {NoHairpin, NoHairpin, Public}, {NoHairpin, NoHairpin, OneToOne},
 	} {
-		w := world(t, Options{Seed: 1, Cells: len(kinds), NAT: kinds, NetworkRange: smallRange})
+		w := world(t, Options{Seed: seeds(1)[0], Cells: len(kinds), NAT: kinds, NetworkRange: smallRange})
 		for _, n := range w.Nodes() {
 			n.Boot()
 		}

@@ -61,6 +61,18 @@ func (t *Traversal) tickCheck(now clock.Instant, p *Path, m *overlay.Member) {
 	}
 }
 
+// keepRelaying starts a check if a peer that only a relay could reach has turned out to be public. The peer may have
+// taken this very path's fault for a firewall, so the relay stays until a round trip proves the direct path.
+func (p *Path) keepRelaying(now clock.Instant, m *overlay.Member) {
+	hasFailed := (p.tries > 0 || p.detour != 0) && !p.open(now)
+	if m.NeedsHelp() || !hasFailed || p.relay == 0 {
+		return
+	}
+
+	p.detour = p.relay
+	p.checked, p.blocked = now, clock.Never
+}
+
 func (p *Path) endCheck() {
 	if p.checked != 0 {
 		p.checked, p.blocked = 0, 0
@@ -87,6 +99,11 @@ func (t *Traversal) DetourTo(now clock.Instant, m *overlay.Member) wire.CellID {
 		return 0
 	}
 	return via.ID
+}
+
+// LacksCoordinator reports whether m answers through another cell, but no home relay can arrange a hole punch to it.
+func (t *Traversal) LacksCoordinator(now clock.Instant, m *overlay.Member) bool {
+	return t.DetourTo(now, m) != 0 && t.relayFor(now, t.paths[m.ID], m) == 0
 }
 
 // takeDetour is DetourTo for a datagram that no home relay can take.

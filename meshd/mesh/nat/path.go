@@ -386,6 +386,7 @@ func (t *Traversal) tickPaths(now clock.Instant) {
 func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open *int) {
 	if p.reach != m.Reach { // earlier failures no longer apply
 		p.reach = m.Reach
+		p.keepRelaying(now, m)
 		p.again, p.tries = clock.Earliest(p.again, now), 0
 	}
 

@@ -219,7 +219,7 @@ func (t *Transport) Detour(m *member, via wire.CellID) {
 
 // TryOtherAddresses probes every other known address of a member that does not answer. The first to answer is used.
 func (t *Transport) TryOtherAddresses(m *member) {
-	if m.NeedsHelp() {
+	if m.NeedsHelp() && !t.nat.LacksCoordinator(t.host.Now(), m) {
 		t.tryPrivateNetwork(m) // hole punching tries its other addresses
 		return
 	}
