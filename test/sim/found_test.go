@@ -47,6 +47,16 @@ func TestUpdate_KeepsAPredecessorThatCannotBeStartedAgain(t *testing.T) {
 		at 2m write 0 spread.b replicas=2 image=/bin/c`)
 }
 
+// No cell could declare the former n2 dead, so its records still say that its instance is ready.
+func TestIsolation_EndsWithoutYieldingToACellThatIsStillDown(t *testing.T) {
+	t.Parallel()
+	play(t, Scenario{Cells: 3, Signed: true}, `
+		at 34s crash 1 for 1000h
+		at 1m write 0 spread.c replicas=2 image=/bin/a unavailable=1 minready=2
+		at 2m pause 0 for 4m
+		at 2m25s clone 1>2 for 2s`)
+}
+
 func TestVolume_IsCreatedWhileOneOfThreeHostsIsDrained(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: seeds(1)[0], Cells: 3, Synchronous: true})
