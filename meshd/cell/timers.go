@@ -61,7 +61,7 @@ type persistState struct {
 	peersDirty     bool
 	snapshotTicket uint64
 	snapshotWanted bool // take a snapshot once no operator write is pending
-	snapshotUrgent bool // a member has left, or a controller has called SaveStore
+	snapshotUrgent bool // a member has joined or left, or a controller has called SaveStore
 }
 
 // isUrgent reports whether a snapshot must start now. One that is in flight may lack the changes, so it does not count.

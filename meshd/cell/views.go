@@ -346,6 +346,10 @@ func (c *Cell) viewMember(view *cellView) {
 		}
 
 		c.persist.peersDirty = true
+
+		// A cell that lost the arrival in a power cut would count its majorities without that member.
+		c.persist.snapshotUrgent = c.persist.snapshotUrgent || c.lifecycle.Phase() == Active
+
 		// Keep the address at which the peer was known before its contact arrived.
 		if address, _, ok := c.transport.Pending.Address(view.id); ok {
 			member.Address = address

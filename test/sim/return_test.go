@@ -51,6 +51,24 @@ func TestShrunkClusterThatGrewAgainWaitsForItsNewPeer(t *testing.T) {
 	}
 }
 
+// A cell that had forgotten its peer would take itself for a majority, and create volumes that the peer may have too.
+func TestCellRemembersAPeerThatJoinedJustBeforeAPowerCut(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 2})
+	run(t, w, time.Second)
+	for _, n := range w.Nodes() {
+		n.PowerOff()
+	}
+
+	for _, n := range w.Nodes() {
+		n.Boot()
+		run(t, w, time.Minute)
+		if n.cell.Phase() == cell.Active && len(n.status().Cells) != 2 {
+			t.Errorf("n%d acts as if it were the only cell", n.Index)
+		}
+		n.PowerOff()
+	}
+}
+
 func TestCellCatchesUpWithManyWrites(t *testing.T) {
 	testenv.Full(t)
 	const writes = 10_000
