@@ -21,9 +21,9 @@ type layout struct {
 	untried  []string               // those of whole that this round has yet to try
 	improved bool                   // this round has changed the plan, so another follows
 
-	cellOf map[string]wire.CellID           // the planned cell of each service that has moved, by key
-	gained map[wire.CellID]int64            // the change in the number of instances
-	needed map[wire.CellID]placement.Amount // by arrivals, which cannot count on the capacity that departures free
+	cellOf map[string]wire.CellID            // the planned cell of each service that has moved, by key
+	gained map[wire.CellID]int64             // the change in the number of instances
+	needed map[wire.CellID]placement.Pending // by arrivals, which cannot count on the capacity that departures free
 }
 
 func newLayout(ty *tenancy) *layout {
@@ -34,7 +34,7 @@ func newLayout(ty *tenancy) *layout {
 		improved: true,
 		cellOf:   map[string]wire.CellID{},
 		gained:   map[wire.CellID]int64{},
-		needed:   map[wire.CellID]placement.Amount{},
+		needed:   map[wire.CellID]placement.Pending{},
 	}
 }
 
@@ -71,7 +71,11 @@ func (l *layout) plannedCell(view *workloadView) wire.CellID {
 func (l *layout) account(needs schema.Resources, from, to wire.CellID) {
 	l.gained[from]--
 	l.gained[to]++
-	l.needed[to] = l.needed[to].Plus(placement.AmountOf(&needs))
+
+	pending := l.needed[to]
+	pending.Amount = pending.Plus(placement.AmountOf(&needs))
+	pending.Ports = append(pending.Ports, needs.On(l.cells.get(to).Flags).Ports...)
+	l.needed[to] = pending
 }
 
 // assign plans that services run on a cell.
@@ -110,7 +114,20 @@ func (l *layout) accepts(c *placement.Cell, services []tenant) bool {
 		}
 	}
 
-	return !l.obstacle(c, placement.Pending{Amount: l.needed[c.ID]}, 0, arrivals).Exists()
+	return !competeForAPort(c, arrivals) && !l.obstacle(c, l.needed[c.ID], 0, arrivals).Exists()
+}
+
+// competeForAPort reports whether two services need the same port of a cell.
+func competeForAPort(c *placement.Cell, services []tenant) bool {
+	var taken []uint32
+	for _, t := range services {
+		ports := t.needs.On(c.Flags).Ports
+		if slices.ContainsFunc(ports, func(port uint32) bool { return slices.Contains(taken, port) }) {
+			return true
+		}
+		taken = append(taken, ports...)
+	}
+	return false
 }
 
 // bestCell returns the cell that should run all services of a project, or 0 if none can. A cell on which commits are

@@ -57,6 +57,20 @@ func TestIsolation_EndsWithoutYieldingToACellThatIsStillDown(t *testing.T) {
 		at 2m25s clone 1>2 for 2s`)
 }
 
+func TestRebalance_KeepsServicesWithOneHostPortApart(t *testing.T) {
+	t.Parallel()
+	s := newSiteWith(t, Options{Cells: 3}, Machine{})
+	s.pass(5 * time.Second)
+	for _, name := range []string{"a", "b"} {
+		s.hostOf(s.addService("p", "spread", name, func(w *workload.Spec) { w.Ports = []workload.Port{{Host: 443, Container: 443}} }))
+	}
+
+	s.pass(time.Minute)
+	if moves := s.first().rebalance(); len(moves) > 0 {
+		t.Errorf("the rebalance has the moves %v, want none", moves)
+	}
+}
+
 func TestVolume_IsCreatedWhileOneOfThreeHostsIsDrained(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: seeds(1)[0], Cells: 3, Synchronous: true})
