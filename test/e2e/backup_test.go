@@ -260,7 +260,7 @@ func TestBackupOfStoppedWorkloads(t *testing.T) {
 			f.countTo(2)
 			f.run(f.Cells[0], 0, "stop", "db")
 			f.awaitStatus("the volume to be idle", func(s *api.Status) bool {
-				return s.Volumes[0].State == "unused" && s.Volumes[0].Serving == (kind == "snapshot")
+				return s.Volumes[0].State == api.VolumeStopped && s.Volumes[0].Serving == (kind == "snapshot")
 			})
 			f.now()
 
@@ -268,7 +268,7 @@ func TestBackupOfStoppedWorkloads(t *testing.T) {
 			f.served(f.Running(), "ok")
 			f.countTo(3)
 			f.run(f.Cells[0], 0, "stop", "db")
-			f.awaitStatus("the volume to be unused", func(s *api.Status) bool { return s.Volumes[0].State == "unused" })
+			f.awaitStatus("the volume to be stopped", func(s *api.Status) bool { return s.Volumes[0].State == api.VolumeStopped })
 			f.backup(0, "restore", "shop", "--yes")
 			f.run(f.Cells[0], 0, "start", "db")
 			f.expectServed(2)
@@ -330,7 +330,6 @@ func TestFailedBackupsDamageNothing(t *testing.T) {
 	f.configure(f.destination, backupPassword)
 	f.countTo(2)
 	first := f.now()
-	f.countTo(3)
 
 	f.configure(f.destination, "wrong")
 	f.awaitAlarm("wrong password", true)
@@ -345,6 +344,7 @@ func TestFailedBackupsDamageNothing(t *testing.T) {
 	f.fill("large", 200)
 	f.backupFails("is full", "now", "--full")
 	f.awaitAlarm("is full", true)
+	f.countTo(3) // not earlier, when a retry could still save the small volume
 	f.must(unix.Mount("", f.destination, "", unix.MS_REMOUNT, "size=1g"))
 
 	for victim, want := range map[string]string{

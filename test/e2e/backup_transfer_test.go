@@ -152,6 +152,10 @@ func TestARestoreResumesOnAnotherOwner(t *testing.T) {
 		f.must(cell.PowerOff())
 		f.awaitStatus("another owner", func(s *api.Status) bool { return s.Volumes[0].Owner != status.Cell.ID })
 		f.must(cell.PowerOn(t.Context()))
+
+		if cell == f.Cells[0] { // the command has lost power with its host
+			restore = f.background(cell, "restore", "--all", "--finish")
+		}
 		break
 	}
 
