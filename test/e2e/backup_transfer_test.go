@@ -154,6 +154,7 @@ func TestARestoreResumesOnAnotherOwner(t *testing.T) {
 		f.must(cell.PowerOn(t.Context()))
 
 		if cell == f.Cells[0] { // the command has lost power with its host
+			f.awaitOutput(cell, `"id"`, "backup", "list", "-o", "json")
 			restore = f.background(cell, "restore", "--all", "--finish")
 		}
 		break

@@ -281,7 +281,7 @@ func (p *pass) isDuplicate(r *replica, x *member) bool {
 
 // othersDown counts the other replicas that do not serve, or that have the right to stop before r.
 //
-// next is what r is about to do: Drain or Stop. A draining replica may have stopped already, so before a Stop it counts
+// next is the coming step of r: Drain or Stop. A draining replica may have stopped already, so before a Stop it counts
 // as down. Before a Drain, one with a higher number than r does not, because it will give way.
 // Otherwise two replicas that begin to drain together would both resume, again and again.
 func (p *pass) othersDown(r *replica, next Action) (down int) {
