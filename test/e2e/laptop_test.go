@@ -135,7 +135,7 @@ func (f remoteFixture) console() {
 
 // deployKey uses a key that may run only the relay, as the guide recommends for CI.
 func (f remoteFixture) deployKey() {
-	f.shell("COLLOID_SSH=ci1,ci2 HOME=/nonexistent colloid apply -f compose.yaml", "shop-db unchanged")
+	f.shell("COLLOID_SSH=ci1,ci2 HOME=$PWD/new-home colloid apply -f compose.yaml", "shop-db unchanged")
 	f.shell("ssh ci1 touch "+f.path("escaped")+" </dev/null; test ! -e escaped", "colloid-relay")
 }
 
