@@ -101,6 +101,15 @@ func (j *Job) pinRoot(provider volumeProvider, group string) (*os.File, error) {
 		return nil, err
 	}
 
+	// A mount outlives its last user for a moment. If that user has left writes for which the hosts have no room, the mount
+	// blocks until it is aborted. The job must then wait for the next mount, because a job that fails to start may get no second try.
+	if j.Spec.IsSync() {
+		if err := safepath.SyncDirectory(j.PinnedRoot); err != nil {
+			root.Close()
+			return nil, fmt.Errorf("waiting for volume %s to take writes: %w", group, err)
+		}
+	}
+
 	return root, nil
 }
 
