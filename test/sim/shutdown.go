@@ -105,9 +105,8 @@ func (b *blockd) linger() {
 	w := b.node.world
 	began := w.now
 	mustWait := func(r *blockReplica) bool {
-		hasHandedOver := r.sent.GetHasLeader() && !r.sent.GetLeading()
-		isHandingOver := r.successor != 0 && !hasHandedOver && w.now-began < handOverWithin
-		return isHandingOver || r.want.GetNeeded()
+		isHandingOver := r.successor != 0 && !r.sent.IsFollowing() && w.now-began < handOverWithin
+		return isHandingOver || r.want.DelaysShutdown(r.sent)
 	}
 	mayStop := func() bool { return !slices.ContainsFunc(b.replicas, mustWait) || w.now-began > shutdownWithin }
 	b.node.when(mayStop, b.node.PowerOff)

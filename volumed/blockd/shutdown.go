@@ -44,7 +44,7 @@ func (d *Daemon) neededVolumes() (names []string) {
 	}
 
 	for _, v := range d.allVolumes() {
-		if v.want.Load().GetNeeded() {
+		if v.want.Load().DelaysShutdown(v.status.Load()) {
 			names = append(names, v.group)
 		}
 	}

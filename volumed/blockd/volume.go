@@ -532,9 +532,8 @@ func (v *volume) handOver() (done bool) {
 	}
 
 	// The successor may need this replica's vote, so the handover ends only when that one leads.
-	status := v.replica.Status()
 	v.replica.Transfer(v.mounts.successor)
-	return status.HasLeader && !status.Leading
+	return v.status.Load().IsFollowing()
 }
 
 func (v *volume) publish(s *replica.Status) {

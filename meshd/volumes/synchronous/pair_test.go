@@ -107,6 +107,22 @@ func TestAnOwnerOfTwoWithoutASuccessorDelaysNoShutdown(t *testing.T) {
 	}
 }
 
+// blockd hands over to the successor that it knew when the volume was unmounted, even if that replica has fallen behind since.
+func TestAnOwnerOfTwoStaysForASuccessorThatItHadGivenUp(t *testing.T) {
+	c := newPair(t, 1)
+	leading := c.pairStatus(1, 1)
+	leading.Members[1].Current = false
+	c.c.HelperStatus(leading)
+	c.wait(time.Second)
+	if c.command.DelaysShutdown(leading) {
+		t.Fatalf("without a successor, the command is %v", c.command)
+	}
+
+	if following := c.pairStatus(1, 2); !c.command.DelaysShutdown(following) {
+		t.Error("the host may stop before its successor has the casting vote")
+	}
+}
+
 func TestACloneOfOneOfTwoNeverCampaigns(t *testing.T) {
 	c := newCell(t, 3)
 	s := c.status(3, 0, 2, 3)
