@@ -171,8 +171,10 @@ func (s *Space) offerFor(disk DiskSpace, occupied int64) SpaceOffer {
 		Exhausted: atFloor + disk.Reclaimable + disk.Margin, Potential: atFloor + disk.Reclaimable + disk.Superseded,
 	}
 
+	// The larger history goes first, so each threshold of this volume moves to the next one.
 	if disk.HasLargerHistory {
 		offer.Crowded = offer.Critical
+		offer.Critical = offer.Exhausted
 	}
 	if disk.LosesFreedSpace && s.asker == s.replica.id {
 		offer.Limit = 0 // or each discard would admit a write that starves the leader
@@ -446,7 +448,7 @@ type Room struct {
 	// Capacity is how large the image may become. It is 0 if the disks grant nothing more than a rescue needs.
 	Capacity int64
 	// Crowded is the size of the image above which some voter needs the space of automatic snapshots. Above Critical, the
-	// leader or a majority is close to refusing writes.
+	// leader or a majority is close to refusing writes, and no much larger history will end that shortage.
 	Crowded, Critical int64
 	// Exhausted is what Critical will be once the other volumes have evicted their snapshots.
 	Exhausted int64

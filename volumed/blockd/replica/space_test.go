@@ -469,6 +469,20 @@ func TestSnapshotsGiveWayToTheSmallestVoter(t *testing.T) {
 	s.await(t, "its host to count them as free space", func() bool { return small.space.Evictable() == simExtentSize })
 }
 
+func TestASmallHistoryOutlastsAShortageThatALargerOneCanEnd(t *testing.T) {
+	s := newSite(1, 1, simPlenty, map[string]int{})
+	s.await(t, "three replicas", s.worlds[0].settled)
+	space := s.worlds[0].leader().space
+
+	const occupied = 1000
+	for reclaimable, mustYield := range map[int64]bool{500: false, 50: true} {
+		disk := DiskSpace{Room: -200, Margin: 100, Reclaimable: reclaimable, HasLargerHistory: true}
+		if offer := space.offerFor(disk, occupied); (occupied > offer.Critical) != mustYield {
+			t.Errorf("for %+v, the offer is %+v", disk, offer)
+		}
+	}
+}
+
 // A fast writer fills its file system long before the disks show it, so the hosts' reports of their free space cannot tell.
 func TestAnOwnerIsNotBlamedForDisksThatAreEquallyFull(t *testing.T) {
 	s := newSite(1, 1, simPlenty, map[string]int{})
