@@ -136,6 +136,10 @@ func TestALoneHostBootsOnAFullDiskAndRecoversByItself(t *testing.T) {
 	l.on(h, fillAsRoot)
 	l.on(h, "systemctl restart colloid-meshd")
 	l.awaitAlarm(h, "full")
+	l.on(h, "n=0; while mkdir /var/filler-$n; do n=$((n + 1)); fallocate -l 1G /var/filler-$n.log || true; done")
+	l.shell("colloid volumes export shop-data - | tar -xO", "precious")
+	l.on(h, "rm -r /var/filler-*; ! fallocate -l 1T /var/huge.log")
+
 	l.check(h.Reboot(t.Context()))
 	l.awaitAlarm(h, "full")
 	l.awaitOn(h, "colloid volumes | grep ' sync '")

@@ -39,7 +39,7 @@ import (
 
 const (
 	redialDelay = 20 * time.Millisecond
-	groupsMax   = 4096
+	groupsMax   = 8192 // directories, of which each volume has two
 )
 
 // Policy is the host's policy for mounting synchronous volumes.
@@ -235,6 +235,10 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 	if err := os.MkdirAll(mountPoint(directory), 0o700); err != nil {
 		return err
 	}
+
+	// An export or a backup is most urgent when the disk has no room for a directory. Each view tries again, and reports a failure.
+	_ = os.MkdirAll(mountPoint(directory+viewSuffix), 0o700)
+	_ = os.MkdirAll(mountPoint(d.snapshotView(0)), 0o700)
 
 	output, err := os.OpenFile(filepath.Join(directory, "holder.log"), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {

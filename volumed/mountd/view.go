@@ -151,10 +151,15 @@ func (d *daemon) allow(action string) error {
 	return nil
 }
 
+// snapshotView returns one of the directories in which snapshots are mounted.
+func (d *daemon) snapshotView(number int) string {
+	return fence.GroupDirectory(d.process.Directory, fmt.Sprint("snapshot.", number, viewSuffix))
+}
+
 // provideAnyView is like provideView in a directory that is free.
 func (d *daemon) provideAnyView(c client, h holding) error {
 	for number := range snapshotViewsMax {
-		directory := fence.GroupDirectory(d.process.Directory, fmt.Sprint("snapshot.", number, viewSuffix))
+		directory := d.snapshotView(number)
 		if pid, _ := holderOf(directory); pid != 0 { // it may be one of the previous daemon
 			continue
 		}
