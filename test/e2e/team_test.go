@@ -3,7 +3,6 @@ package e2e
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -169,17 +168,9 @@ func (p team) console() {
 		return nil
 	})
 
-	post := func(path, plan string) string {
-		const project = "name: web\nservices: {idle: {image: localhost/blog-web, deploy: {replicas: 0}}}"
-		p.write("draft.json", fmt.Sprintf(`{"text": %q, "plan": %q}`, project, plan))
-		return p.shell(fmt.Sprintf("curl -sS --fail-with-body -H 'Authorization: Bearer %s' -H 'Origin: %s' --json @draft.json %[2]s%s",
-			token, base, path))
-	}
-
-	var review struct{ Plan struct{ Digest string } }
-	p.check(json.Unmarshal([]byte(post("/api/plan", "")), &review))
-	post("/api/apply", review.Plan.Digest)
-	p.shell("colloid delete web-idle")
+	p.write("action.json", `{"name": "restart", "targets": ["blog-web"]}`)
+	p.shell(fmt.Sprintf("curl -sS --fail-with-body -H 'Authorization: Bearer %s' -H 'Origin: %s' --json @action.json %[2]s/api/actions",
+		token, base))
 
 	p.same("the console's exit status", fmt.Sprint(p.interrupt(console)), "0")
 }
