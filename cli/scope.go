@@ -42,7 +42,10 @@ func checkScope(a *client.App, command *cobra.Command) error {
 	if err != nil || target == nil {
 		return err
 	}
-	if target.Name != "" || len(target.Cells) > 1 {
+
+	// Where a context names another machine, the operator may have meant either that one or this one.
+	isClear := len(target.Cells) == 1 && (target.Name == "" || target.IsLocal(target.Cells[0]))
+	if !isClear {
 		return exit.Errorf(exit.Usage, "`%s` acts on one host\n"+
 			"  Choose it with --ssh USER@HOST, or this machine's with --context local.", name)
 	}

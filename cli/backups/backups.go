@@ -2,6 +2,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -148,7 +149,8 @@ func (u *Unit) List() (backups []api.Backup, err error) {
 	return backups, u.Explain(err)
 }
 
-// Newest returns the ID of a cluster's newest backup in the destination of a cell.
+// Newest returns the ID of a cluster's newest backup in the destination of a cell. It fails if a third cluster, which is
+// neither that one nor the cell's, has a newer backup of one of its projects.
 func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cluster string) (string, error) {
 	host, err := chooseHost(status, cell)
 	if err != nil {
@@ -156,16 +158,44 @@ func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cl
 	}
 
 	u := NewUnit(ctx, s, status, host)
-	backups, err := u.List()
-	if err != nil {
+
+	// The unit restarts when its policy changes, as it does when a rebuild is repeated with a corrected password.
+	var backups []api.Backup
+	var failure error
+	err = client.Poll(ctx, time.Second, client.Within(restartTimeout, func() (bool, error) {
+		failure = u.Call(api.BackupList, "", &backups)
+		return !errors.Is(failure, api.ErrNoBackupUnit), nil
+	}))
+	if err := cmp.Or(u.Explain(failure), err); err != nil {
 		return "", err
 	}
 
-	backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return b.Cluster != cluster || b.IsFromTheFuture(time.Now()) })
-	if len(backups) == 0 {
-		return "", u.Explain(errors.New("cluster " + cluster + " has no backup\n  Choose a backup from `colloid backups ls` with --from."))
+	backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return b.Cluster == status.Cell.Cluster || b.IsFromTheFuture(time.Now()) })
+	id, err := newestOf(backups, cluster)
+	return id, u.Explain(err)
+}
+
+// restartTimeout is how long a backup unit may take to answer again after a change of its policy.
+const restartTimeout = 30 * time.Second
+
+// newestOf chooses among backups that are ordered newest first.
+func newestOf(backups []api.Backup, cluster string) (id string, err error) {
+	i := slices.IndexFunc(backups, func(b api.Backup) bool { return b.Cluster == cluster })
+	if i < 0 {
+		return "", errors.New("cluster " + cluster + " has no backup\n  Choose a backup from `colloid backups ls` with --from.")
 	}
-	return backups[0].ID, nil
+
+	// Only the operator knows whether such a cluster has succeeded this one, or was a rehearsal.
+	own := backups[i]
+	for _, newer := range backups[:i] {
+		if slices.ContainsFunc(own.Projects, newer.HasIntact) {
+			return "", fmt.Errorf("cluster %s has a newer backup of the same projects, so the cluster file may be from before an earlier rebuild\n"+
+				"  Add --from %s for the data of %s, or --from %s for the data of %s.",
+				newer.Cluster, newer.ID, newer.Time.Format(time.RFC3339), own.ID, own.Time.Format(time.RFC3339))
+		}
+	}
+
+	return own.ID, nil
 }
 
 func listCommand(a *client.App) *cobra.Command {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/ipc/api"
 )
 
 func TestBackupShowsItsProgress(t *testing.T) {
@@ -25,6 +26,21 @@ func TestBackupShowsItsProgress(t *testing.T) {
 			t.Errorf("got %+v, %v; printed %q", backup, err, log.String())
 		}
 	})
+}
+
+func TestARebuildDoesNotPassOverTheBackupsOfASuccessor(t *testing.T) {
+	own := api.Backup{ID: "own", Cluster: "a", Projects: []string{"shop"}}
+	same := api.Backup{ID: "same", Cluster: "b", Projects: []string{"blog", "shop"}}
+	unrelated := api.Backup{ID: "unrelated", Cluster: "c", Projects: []string{"blog"}}
+
+	if id, err := newestOf([]api.Backup{unrelated, own, same}, "a"); id != "own" {
+		t.Errorf("without a successor, got %q, %v", id, err)
+	}
+
+	id, err := newestOf([]api.Backup{unrelated, same, own}, "a")
+	if err == nil || !strings.Contains(err.Error(), "--from same") || !strings.Contains(err.Error(), "--from own") {
+		t.Errorf("with a successor, got %q, %v", id, err)
+	}
 }
 
 func FuzzFollowBackup(f *testing.F) {

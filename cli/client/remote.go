@@ -420,6 +420,6 @@ func (a *App) runnerdSocket() (string, error) {
 		}
 	}
 
-	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q)\n  Start the daemons with `colloid`.",
-		operator.SocketName, places)
+	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q)\n"+
+		"  Set up a host with `colloid init`, or start the daemons by hand with `colloid`.", operator.SocketName, places)
 }

@@ -216,7 +216,14 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 		}
 	}
 
-	return c.apply(ctx)
+	if err := c.apply(ctx); err != nil {
+		return err
+	}
+
+	if e.policy == "backup" && !c.dryRun {
+		a.Talk("Keep a new copy of %s away from the hosts. `colloid cluster rebuild` finds the backups through that file.", c.path)
+	}
+	return nil
 }
 
 // explain says what the added statements grant. The operator may have copied them from the advice for an untrusted file.

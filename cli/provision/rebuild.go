@@ -40,10 +40,12 @@ file's hosts must have been reinstalled. If your machine has not stored a secret
 secret as an environment variable.
 
 If a project is incomplete in that backup, the command offers an older backup and shows its age. If a
-project cannot be restored, the command restores the others, names that project, and fails.
+project cannot be restored, the command restores the others, names that project, and fails. If another cluster has a
+newer backup of the same projects, as after an earlier rebuild, you must choose with --from.
 
 The new cluster takes over the DNS records and the backup destination, so the command needs confirmation, and refuses
-while a member of the old cluster answers. The old backups never expire. It is safe to interrupt and to repeat.`,
+if it can log in to a member of the old cluster. The old backups never expire.
+It is safe to interrupt and to repeat.`,
 		Example: "  colloid cluster rebuild root@new1 root@new2 root@new3",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -95,6 +97,7 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 	}
 
 	c.file.Restoring = ""
+	c.keepGivenSecrets()
 	if err := c.save(); err != nil {
 		return err
 	}
@@ -109,6 +112,8 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 
 	a.Data("%s: commit %s, and have the other operators run `colloid context set` again", result, c.path)
 	a.Result.Add(client.KindFile, c.path, "written")
+	a.Talk("The new cluster has its own root key. Replace the copies that you keep of your keys and of that file.")
+	c.warnOfLocalKeys()
 	return outcome
 }
 
@@ -157,8 +162,11 @@ func (r *rebuild) open(a *client.App) (*change, error) {
 
 	c := newChange(a, r.options, target, f, path)
 	if c.backupHost() == nil || f.Cluster == "" {
-		return nil, exit.Errorf(exit.Usage, "%s names no cluster with a backup destination, so there is nothing to rebuild from\n"+
-			"  Create a new cluster with `colloid init`.", path)
+		return nil, exit.Errorf(exit.Usage, "%s names no cluster with a backup destination\n"+
+			"  If this copy of the file is older than your backups, you can restore those without it:\n"+
+			"  1. Create a cluster with `colloid init HOST --name NAME`, under a new name.\n"+
+			"  2. Give it the old destination, key and password with `colloid cluster policy add backup`.\n"+
+			"  3. Run `colloid restore --all`.", path)
 	}
 	return c, nil
 }
@@ -247,7 +255,8 @@ func (c *change) checkLostAt(destination ssh.Destination) error {
 		return nil
 	}
 	if err != nil {
-		c.app.Talk("no old member answers at %v", err)
+		// A new server seldom has a login on the old one, so this failure does not show that the host is off.
+		c.app.Talk("warning: cannot ask %v\n  Make sure that the old cluster no longer runs there.", err)
 		return nil
 	}
 

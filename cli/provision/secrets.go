@@ -65,13 +65,31 @@ func (c *change) checkSecrets(h *plannedHost) error {
 		return name
 	}
 
-	for _, policy := range h.policyNames() {
-		for _, template := range c.file.Statements(h.entry, policy) {
-			_, _ = clusterfile.Expand(template, check) // it has been parsed
+	c.visitReferences(h, check)
+	return errors.Join(missing...)
+}
+
+// keepGivenSecrets keeps the secrets from the environment for saving. Later commands could not take them from a single host.
+func (c *change) keepGivenSecrets() {
+	keep := func(name string) string {
+		if value := c.app.Variable(name); value != "" {
+			c.secrets[name] = value
 		}
+		return name
 	}
 
-	return errors.Join(missing...)
+	for _, h := range c.hosts {
+		c.visitReferences(h, keep)
+	}
+}
+
+// visitReferences passes the name of each secret in a host's policies to visit, which returns any value for it.
+func (c *change) visitReferences(h *plannedHost, visit func(name string) string) {
+	for _, policy := range h.policyNames() {
+		for _, template := range c.file.Statements(h.entry, policy) {
+			_, _ = clusterfile.Expand(template, visit) // it has been parsed
+		}
+	}
 }
 
 // agreedSecret returns the value that most members with the secret have, or "". At least two must agree, so that one

@@ -44,7 +44,9 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(server, "colloid", "Usage:")
 	says(server, "mkdir data; echo old >data/index.html; colloid images load box.tar; colloid up --wait", "is synchronous", "https://shop.test")
 	says(server, `install -d -o colloid-backup /var/backups/colloid; systemctl restart colloid-backup
-		colloid cluster policy add backup 'destination /var/backups/colloid' 'password "a long random phrase"'; colloid backups now`)
+		colloid cluster policy add backup 'destination /var/backups/colloid' 'password "a long random phrase"'; colloid backups now`,
+		"Keep a new copy")
+	says(server, "colloid images prune")
 
 	const cron = "env -i HOME=/root PATH=/usr/bin:/bin "
 	says(server, cron+"colloid exec -T db sh -c 'echo current >/data/index.html; sync'")
