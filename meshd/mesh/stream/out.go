@@ -438,7 +438,7 @@ func (s *Stream) timeout(now clock.Instant) {
 	s.suspect(now)
 }
 
-// ackTimeout returns how long the peer may leave data unacknowledged. It is longer for relayed streams, which may need
+// ackTimeout returns how long the peer may leave data or probes unanswered. It is longer for relayed streams, which may need
 // rerouting.
 func (s *Stream) ackTimeout() time.Duration {
 	if s.via != s.peer {

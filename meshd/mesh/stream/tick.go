@@ -220,7 +220,9 @@ func (s *Stream) keep(now clock.Instant) {
 	if !s.keepDue().Reached(now) {
 		return
 	}
-	if s.tries >= probesMax {
+
+	// A relay replaces a dead next hop only once it suspects that cell, which can take longer than the probes.
+	if s.tries >= probesMax && now.Sub(s.heard) > s.ackTimeout() {
 		s.end(eventTimeout, ReasonTimeout)
 		return
 	}

@@ -83,13 +83,14 @@ func TestRelayReroutes(t *testing.T) {
 	b.open(0x80, 0x10, wire.StreamVolume, e)
 	b.run(time.Minute, func() bool { return len(got) == 1 && got[0].got > size/4 })
 	b.cells[0x11].dead = true
-	b.after(3*time.Second, func() { next = 0x12 })
+	const detection = 8 * time.Second // of a cell that some others can only probe indirectly
+	b.after(detection, func() { next = 0x12 })
 
 	begin := b.now
 	if !b.run(time.Minute, func() bool { return got[0].eof }) || e.closed || got[0].got != size {
 		t.Fatalf("%d of %d bytes, %v", got[0].got, size, e.reason)
 	}
-	if took := b.now.Sub(begin); took > 6*time.Second {
+	if took := b.now.Sub(begin); took > detection+3*time.Second {
 		t.Errorf("on after %v", took)
 	}
 }
