@@ -35,6 +35,7 @@ func (r *Replica) startSync() {
 			r.syncing = false
 			r.disk.record(r.syncBegan, r.now())
 			r.store.Synced(head)
+			r.syncEnd()
 			r.casting.synced(tickets)
 			r.respond(responses)
 			if !r.unsynced { // responses that were queued during the sync depend on no later record
@@ -44,6 +45,20 @@ func (r *Replica) startSync() {
 			return nil
 		})
 	})
+}
+
+// syncEndInterval limits how often syncEnd costs the disk a flush.
+const syncEndInterval = time.Second
+
+// syncEnd saves how far the log of a lone voter is durable. Logs get damaged in power cuts, and the kernel by itself would write that
+// position only after a checkpoint has made it useless.
+func (r *Replica) syncEnd() {
+	if !r.store.MarksEnd() || !r.isLoneVoter() || r.now() < r.syncEndDue {
+		return
+	}
+
+	r.syncEndDue = r.now() + syncEndInterval
+	r.config.Background(r.store.SyncEnd, func(error) {}) // an older position is still true
 }
 
 // isBacklogged reports whether so many changes wait for the disk that their source has to wait too.

@@ -81,6 +81,7 @@ type Replica struct {
 
 	syncing, writing, checkpointing        bool
 	syncBegan, writeBegan, checkpointBegan time.Duration
+	syncEndDue                             time.Duration
 	starved                                *store.Batch  // the batch that has found the disk full, until it has succeeded
 	retryCheckpoint                        func()        // continues the checkpoint that has found the disk full; nil once that has succeeded
 	unsavedSince                           time.Duration // when a record was first applied that no checkpoint covers, or 0
