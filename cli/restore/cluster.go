@@ -251,7 +251,7 @@ func (c *sessionCluster) findSaved(ctx context.Context, p *restorePlan, v Volume
 			"  Bring back the hosts that are down, or finish the restore.", v.Name)
 	}
 
-	// Data is replaced only once two cells have the saved snapshot, so one of them may be missing.
+	// Data is replaced only once the saved snapshot is replicated, so one replica may be missing.
 	if down := countUnreachable(status, v.Name); down > 1 {
 		return volumes.Source{}, false, exit.Errorf(exit.Failed, "%d replicas of volume %s are down, "+
 			"and may have its data from before the restore\n"+

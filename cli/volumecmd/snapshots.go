@@ -12,7 +12,7 @@ func snapshotCommand(a *client.App) *cobra.Command {
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "snapshot VOLUME",
 		Short: "Take a snapshot and wait until it is replicated",
-		Long: `Takes a crash-consistent snapshot and waits until a second host has it. The workload pauses briefly, unless its
+		Long: `Takes a crash-consistent snapshot and waits until it is replicated. The workload pauses briefly, unless its
 volume is synchronous. Colloid keeps the newest 8 manual snapshots, or more if the volume's keep= is larger.
 Automatic snapshots do not count towards that limit.`,
 		Example: "  colloid volumes snapshot db",

@@ -55,7 +55,14 @@ func (s *Snapshot) Source(volume string) Source {
 }
 
 // IsReplicated reports whether two hosts store the snapshot, or one does and its volume has no other replica.
+//
+// The snapshot of a synchronous volume is committed like any other write, so it has as many copies as the data from the start.
+// That is only one while the other of two hosts is down.
 func (s *Snapshot) IsReplicated(v *api.VolumeStatus) bool {
+	if v.Replication == api.ReplicationSync {
+		return len(s.Cells) > 0
+	}
+
 	var members int
 	for _, r := range v.Replicas {
 		if r.Member {

@@ -1,7 +1,6 @@
 package volumes
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 	"time"
@@ -10,7 +9,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/volumepb"
 )
 
 // scrubGrace is how long a scrub waits for a replica that has not reported on it, once the others have finished.
@@ -24,32 +22,6 @@ func kindOf(v *api.VolumeStatus) string {
 		return api.ReplicationSync
 	}
 	return api.ReplicationSnapshot
-}
-
-// awaitCopy waits until a second cell has a snapshot of a synchronous volume, if the volume has a second replica.
-func (c *Client) awaitCopy(s *volumepb.Summary) error {
-	origin := c.Owner
-	return c.awaitCopying("a second host to copy snapshot "+shortSnapshot(s), func() (bool, error) {
-		isAlone := c.Serving && c.Owner == origin
-		for _, r := range c.Replicas {
-			if r.Cell == origin || !r.Member {
-				continue
-			}
-
-			isAlone = false
-
-			// A cell that does not answer may do so later.
-			reply, err := c.call(r.Cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
-			if err != nil && r.Reachable {
-				c.app.TalkOnce("warning: cannot check the replica of %v", err)
-			}
-			if slices.ContainsFunc(reply.GetSnapshots(), func(other *volumepb.Summary) bool { return bytes.Equal(other.Id, s.Id) }) {
-				return true, nil
-			}
-		}
-
-		return isAlone, nil
-	})
 }
 
 func (c *Client) hasScrubResult(results ...string) bool {

@@ -274,7 +274,7 @@ func (c *Client) awaitCommit(reply *volumepb.Reply) (string, error) {
 	s, lost := cmp.Or(reply.Result, reply.Snapshots[0]), len(c.Losses)
 	id := shortSnapshot(s)
 	if c.isSynchronous() {
-		return id, c.awaitCopy(s)
+		return id, nil // see Snapshot.IsReplicated
 	}
 
 	return id, c.awaitCopying("a second host to copy snapshot "+id, func() (bool, error) {

@@ -199,8 +199,11 @@ func TestEitherOfTwoHostsDoesEverythingAlone(t *testing.T) {
 		s.orderThrough(survivor)
 		s.write("compose.yaml", strings.Replace(layoutProject, "  db:\n", fmt.Sprintf("  db:\n    environment: [N=%d]\n", s.confirmed.Load()), 1))
 		s.show("colloid apply --wait", "shop-db updated")
+		s.show("colloid rollback shop --with-data --yes --wait", "restored")
 		s.orderThrough(survivor)
+		s.show("colloid volumes snapshot shop-db", "committed")
 		s.show("colloid backups now", "saved to")
+		s.show("colloid restore shop --yes --wait", "restored")
 	}
 
 	s.step("the owner reboots alone", func() {
