@@ -25,9 +25,11 @@ func TestRestoredHostsFindEachOther(t *testing.T) {
 			n.Boot()
 		}
 
-		until(t, w, time.Minute, "all cells to be active", func() bool {
-			return !slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.cell.Phase() != cell.Active })
-		})
+		// A cell that acts alone is active too, and takes the former identities for alive at first.
+		isMissed := func(n *Node) bool {
+			return slices.ContainsFunc(w.nodes, func(other *Node) bool { return other != n && other.cell.Members().Get(n.ID()) == nil })
+		}
+		until(t, w, time.Minute, "all cells to know the new identities", func() bool { return !slices.ContainsFunc(w.nodes, isMissed) })
 		until(t, w, 2*time.Minute, "the cluster to form", w.Formed)
 	}
 }
