@@ -162,7 +162,7 @@ func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cl
 	// The unit restarts when its policy changes, as it does when a rebuild is repeated with a corrected password.
 	var backups []api.Backup
 	var failure error
-	err = client.Poll(ctx, time.Second, client.Within(restartTimeout, func() (bool, error) {
+	err = s.Await(ctx, client.Within(restartTimeout, func() (bool, error) {
 		failure = u.Call(api.BackupList, "", &backups)
 		return !errors.Is(failure, api.ErrNoBackupUnit), nil
 	}))
