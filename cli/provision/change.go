@@ -491,6 +491,11 @@ func (c *change) save() error {
 
 	if c.file.String() != c.applied.String() {
 		c.file.Revision = c.file.Revision.Next()
+	}
+
+	// A command may undo an edit that no host has seen, so the hosts' copy does not tell whether the file has changed.
+	stored, err := clusterfile.Read(c.path)
+	if err != nil || stored.String() != c.file.String() {
 		if err := c.file.Write(c.path); err != nil {
 			return exit.Errorf(exit.Failed, "save the cluster file: %w", err)
 		}

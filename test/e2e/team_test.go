@@ -219,6 +219,11 @@ func (p team) twoCopies() {
 	p.expect(1, "colloid cluster diff", "- share /srv")
 	p.expect(1, "colloid cluster apply", "written by hand", "--yes")
 	p.shell("colloid cluster apply --yes; ssh host2 '! grep ^share /etc/colloid/runnerd.policy'")
+
+	// A grant that only the file has adopted does not return after its removal.
+	p.on(p.host(2), "echo 'share /srv' >>/etc/colloid/runnerd.policy")
+	p.shell("colloid cluster pull; grep /srv colloid.cluster")
+	p.shell("colloid cluster policy rm runnerd share --yes; colloid cluster diff")
 }
 
 // lyingRelay records what clients send, and hides from them that the cell is isolated and revoked.
