@@ -168,7 +168,7 @@ var undoMutants = []mutant{
 		name:  "undo-collector-copies-damage",
 		file:  "volumed/blockd/undo/collect.go",
 		edits: []edit{{"if damage.touches(place.Offset, place.Length)", "if damage != nil && false"}},
-		suite: undoDamage,
+		suite: suite{"volumed/blockd/undo", "TestTheCollector"},
 	},
 	{
 		name:  "undo-rollback-stores-no-intent",

@@ -193,6 +193,21 @@ func TestTheCollectorKeepsOneRecordOfEachBlock(t *testing.T) {
 	v.limit("a collection after a failover", block, 0, v.collect)
 }
 
+func TestTheCollectorLeavesADamagedRecordForItsRepair(t *testing.T) {
+	v := newVolume(t, 1)
+	v.take(2)
+	v.fill('b', 0, block)
+	v.take(3)
+	v.must(v.Delete(2))
+
+	record := v.device.layout.PackOffset(0)
+	v.device.damaged[record] = false
+	v.collect()
+
+	delete(v.device.damaged, record)
+	v.expect(v.reader(1).Read, 'a', 0, extent)
+}
+
 func TestTheCollectorLosesNoRecordThatArrivesMeanwhile(t *testing.T) {
 	v := newVolume(t, 1)
 	for i := range int64(2) {
