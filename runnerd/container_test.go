@@ -38,7 +38,7 @@ func newContainers(t *testing.T, policy string) *containers {
 	t.Helper()
 	testenv.Needs(t, testenv.Containers)
 	if !imagetest.HasShell() {
-		t.Skip("needs a static busybox (Debian: busybox-static)")
+		t.Skip("needs a static busybox (the Debian package busybox-static)")
 	}
 
 	c := &containers{host: newHost(t), registry: imagetest.NewPlainRegistry(t)}

@@ -12,7 +12,7 @@ import (
 
 func TestRemoveLeavesDockersChainAsItWas(t *testing.T) {
 	if _, err := exec.LookPath("nft"); err != nil {
-		t.Skip("needs nft (Debian: nftables)")
+		t.Skip("needs nft (the Debian package nftables)")
 	}
 
 	host := netnstest.NewRouter(t)

@@ -11,7 +11,7 @@ import (
 // Instances stay ready behind such a firewall, so only the alarm tells the operator.
 func TestFirewallThatDropsForwardedTrafficIsCritical(t *testing.T) {
 	if _, err := exec.LookPath("nft"); err != nil {
-		t.Skip("needs nft (Debian: nftables)")
+		t.Skip("needs nft (the Debian package nftables)")
 	}
 
 	c := newCell(t)

@@ -66,7 +66,7 @@ func newBox(t testing.TB) *box {
 
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
-		t.Skip("needs busybox (Debian: busybox-static)")
+		t.Skip("needs busybox (the Debian package busybox-static)")
 	}
 
 	directory, err := os.MkdirTemp("", "colloid-box-")

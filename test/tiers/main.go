@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"colloid.net/test/tiers/report"
@@ -28,6 +29,9 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
+
+	// Colloid refuses policy in a directory that its group may write to, and t.TempDir follows the user's umask.
+	syscall.Umask(0o022)
 
 	tier := flag.Arg(0)
 	passed, failed, err := tools.run(tier, flag.Args()[1:])

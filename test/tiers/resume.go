@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -20,11 +21,7 @@ func (t toolchain) resume(tier string) (report.Result, error) {
 		return t.testAll(tier, tier, nil)
 	}
 
-	name := tier + "-" + commit
-	if delay := os.Getenv("COLLOID_TEST_GOSSIP_DELAY"); delay != "" {
-		name += "-" + delay
-	}
-
+	name := tier + "-" + commit + "-" + settingsDigest(os.Environ())
 	record, _ := os.ReadFile(t.recordPath(name)) // the first run has none
 	earlier, err := report.Summarize(bytes.NewReader(record), io.Discard, isStrict())
 	if err != nil {
@@ -45,11 +42,25 @@ func (t toolchain) resume(tier string) (report.Result, error) {
 		switch {
 		case earlier.Guards[test] != "":
 			err = errors.Join(err, fmt.Errorf("%s guards %s, and has failed on this commit", test.Name, earlier.Guards[test]))
-		case !slices.Contains(result.Failed, test):
+		case slices.Contains(earlier.Passed, test) || slices.Contains(result.Passed, test):
 			fmt.Printf("FLAKY %s failed earlier on this commit: find the cause\n", test.Name)
 		}
 	}
 	return result, err
+}
+
+// settingsDigest identifies the variables that select, shuffle or size tests. A pass with other settings proves nothing
+// about a run.
+func settingsDigest(environment []string) string {
+	var settings []string
+	for _, variable := range environment {
+		if strings.HasPrefix(variable, "GOFLAGS=") || strings.HasPrefix(variable, "COLLOID_") {
+			settings = append(settings, variable)
+		}
+	}
+
+	slices.Sort(settings)
+	return fmt.Sprintf("%.4x", sha256.Sum256([]byte(strings.Join(settings, "\n"))))
 }
 
 // finished returns the packages and the end-to-end tests that need not run again. A skipped test runs again, because the

@@ -26,3 +26,16 @@ func TestAResumedRunOmitsOnlyWhatHasPassed(t *testing.T) {
 		t.Errorf("got %s, %v", got, err)
 	}
 }
+
+func TestOnlyARunWithTheSameSettingsIsResumed(t *testing.T) {
+	for variable, want := range map[string]bool{
+		"TERM=dumb":           true,
+		"GOFLAGS=-run=TestA":  false,
+		"GOFLAGS=-shuffle=on": false,
+		"COLLOID_SAMPLE=1":    false,
+	} {
+		if got := settingsDigest([]string{variable}) == settingsDigest(nil); got != want {
+			t.Errorf("with %s, resuming is %v", variable, got)
+		}
+	}
+}

@@ -157,7 +157,7 @@ func TestBurstOf5000LosesNothing(t *testing.T) {
 		options.ReceiveBuffers = 8
 		r := open(t, options)
 		if r.Counters().SocketBuffer < 8<<20 {
-			t.Skipf("receive buffer of %d bytes: raising it needs CAP_NET_ADMIN", r.Counters().SocketBuffer)
+			t.Skipf("needs CAP_NET_ADMIN: the receive buffer has only %d bytes", r.Counters().SocketBuffer)
 		}
 
 		sender := open(t, small(driver, loopback4))

@@ -27,7 +27,7 @@ type Result struct {
 	PassedPackages []string
 	// Skipped lists the tests that, wholly or in part, were skipped for another reason than their tier.
 	Skipped []Test
-	// Failed lists the tests that failed.
+	// Failed lists the tests that failed, or were running when their binary crashed.
 	Failed []Test
 	// Deferred lists the tests that, wholly or in part, belong to the full tier and were skipped for that reason.
 	Deferred []Test
@@ -83,6 +83,7 @@ type reporter struct {
 	Result
 	out       io.Writer
 	output    map[string][]string // keyed by package and test name, or by package only
+	running   []Test              // top-level tests that have neither ended nor paused
 	strict    bool                // an unexpected skip is a failure
 	skipped   map[string]int      // by reason
 	failed    []string            // for the summary
@@ -121,6 +122,8 @@ func Summarize(in io.Reader, out io.Writer, strict bool) (Result, error) {
 }
 
 func (r *reporter) handle(e event) {
+	r.trackRunning(e)
+
 	key := e.Package + " " + e.Test
 	switch e.Action {
 	case "output":
@@ -141,6 +144,32 @@ func (r *reporter) handle(e event) {
 			r.testDone(e, key)
 		}
 		delete(r.output, key)
+	}
+}
+
+// trackRunning fails the tests that a crash has cut short, for which Go reports no result.
+func (r *reporter) trackRunning(e event) {
+	test := Test{e.Package, e.Test}
+	if test != e.topLevel() {
+		return
+	}
+
+	switch e.Action {
+	case "start": // a record may continue after an interrupted run
+		r.running = slices.DeleteFunc(r.running, func(t Test) bool { return t.Package == e.Package })
+	case "run", "cont":
+		r.running = append(r.running, test)
+	case "pause", "pass", "skip", "fail":
+		r.running = slices.DeleteFunc(r.running, func(t Test) bool { return t == test })
+	}
+
+	if e.Action != "fail" || e.Test != "" {
+		return
+	}
+	for _, t := range slices.Clone(r.running) {
+		if t.Package == e.Package {
+			r.handle(event{Action: "fail", Package: t.Package, Test: t.Name})
+		}
 	}
 }
 

@@ -69,6 +69,25 @@ func TestEveryKindOfFailureFailsTheRun(t *testing.T) {
 	}
 }
 
+func TestACrashFailsTheTestsThatWereRunning(t *testing.T) {
+	record := `{"Action":"run","Package":"c","Test":"TestInterruptedEarlier"}
+{"Action":"start","Package":"c"}
+{"Action":"run","Package":"c","Test":"TestPaused"}
+{"Action":"pause","Package":"c","Test":"TestPaused"}
+{"Action":"run","Package":"c","Test":"TestCrashed"}
+{"Action":"output","Package":"c","Test":"TestCrashed","Output":"panic: boom"}
+{"Action":"fail","Package":"c"}
+`
+	var out strings.Builder
+	result, err := Summarize(strings.NewReader(record), &out, false)
+	if err != nil || len(result.Failed) != 1 || result.Failed[0].Name != "TestCrashed" || !result.IsBroken {
+		t.Errorf("got %+v, %v", result, err)
+	}
+	if !strings.Contains(out.String(), "boom") {
+		t.Errorf("the report lacks the panic:\n%s", &out)
+	}
+}
+
 func TestStrictModeAcceptsOnlyTierSkips(t *testing.T) {
 	for input, want := range map[string]bool{
 		good: false,
