@@ -277,7 +277,9 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 			}
 		})
 	case Leave:
-		if n.reserved {
+		// The cluster would end with its last member. A machine that is down may be one.
+		mayRemain := func(m *Node) bool { return m != n && (m.cell == nil || m.cell.ClusterID() == w.cluster) }
+		if n.reserved || !slices.ContainsFunc(w.nodes, mayRemain) {
 			return
 		}
 

@@ -159,6 +159,10 @@ func TestSeedsThatHaveFailed(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	for seed, situation := range map[uint64]string{
+		27030013:   "one of two volumes has lost its majority before all machines shut down",
+		27030100:   "four cells become free for one replica at the same time",
+		27030113:   "the only member is asked to leave",
+		27030197:   "the relays of a cell behind NAT shut down before it",
 		91000004:   "the duplicates from a partition into three are stopped",
 		91000946:   "a cell is drained during the probation of an update with stop_first",
 		91000988:   "two rivals leave a cell at the same time",

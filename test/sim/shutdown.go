@@ -32,7 +32,15 @@ func (w *World) shutDownAll() {
 
 	w.isEnding = true
 	for _, n := range w.nodes {
-		w.After(time.Duration(w.random.Int64N(int64(shutdownSpread))), func() { n.shutDown(n.saveAndExit) })
+		blocked := n.blockd.blockedInstances()
+		stop := func(i *instance) {
+			if w.exempt(slices.Contains(blocked, i), "VOLUME, the majority was lost before the shutdown") {
+				n.host.gone(i)
+				return
+			}
+			n.saveAndExit(i)
+		}
+		w.After(time.Duration(w.random.Int64N(int64(shutdownSpread))), func() { n.shutDown(stop) })
 	}
 	if w.Run(shutdownWithin) != nil {
 		return
@@ -43,9 +51,25 @@ func (w *World) shutDownAll() {
 			w.fail("VOLUME", "%s on n%d cannot save its data in a shutdown of all machines", left[0].key, n.Index)
 		}
 	}
+
+	// A cell whose relays are off does not hear that the others are stopping. It waits until blockd's limit.
+	isBehindNAT := func(n *Node) bool { return n.Up() && n.router != nil }
+	if w.exempt(slices.ContainsFunc(w.nodes, isBehindNAT), "VOLUME, a cell behind NAT outlasts its relays") {
+		return
+	}
 	if i := slices.IndexFunc(w.nodes, (*Node).Up); i >= 0 {
 		w.fail("VOLUME", "n%d still waits for the others after %v of a shutdown of all machines", i, shutdownWithin)
 	}
+}
+
+// blockedInstances returns the instances whose volume is mounted, but not served.
+func (b *blockd) blockedInstances() (blocked []*instance) {
+	for _, r := range b.replicas {
+		if r.mount != nil && !r.sent.GetServing() {
+			blocked = append(blocked, r.mount.users...)
+		}
+	}
+	return blocked
 }
 
 // ShutDown begins a clean shutdown, in which each instance uses its stop grace period. The machine then loses power.
@@ -104,11 +128,15 @@ func (b *blockd) linger() {
 
 	w := b.node.world
 	began := w.now
-	mustWait := func(r *blockReplica) bool {
-		isHandingOver := r.successor != 0 && !r.sent.IsFollowing() && w.now-began < handOverWithin
-		return isHandingOver || r.want.DelaysShutdown(r.sent)
+	mustWait := func(r *blockReplica) bool { return r.successor != 0 || r.want.DelaysShutdown(r.sent) }
+	mayStop := func() bool {
+		for _, r := range b.replicas {
+			if r.sent.IsFollowing() || w.now-began >= handOverWithin {
+				r.successor = 0 // the real blockd hands a volume over only once
+			}
+		}
+		return !slices.ContainsFunc(b.replicas, mustWait) || w.now-began > shutdownWithin
 	}
-	mayStop := func() bool { return !slices.ContainsFunc(b.replicas, mustWait) || w.now-began > shutdownWithin }
 	b.node.when(mayStop, b.node.PowerOff)
 }
 

@@ -18,6 +18,8 @@ const (
 	stopsPerChange = 2
 	// stopsSavedMax limits the stops that a burst of changes can excuse later.
 	stopsSavedMax = 2 * stopsPerChange
+	// raceWindow is how close two starts must be for neither cell to have known of the other.
+	raceWindow = 100 * time.Millisecond
 	// restInterval is how often the checkers look for workloads at rest.
 	restInterval = 5 * time.Second
 )
@@ -143,6 +145,7 @@ type allowance struct{ stops, seen int }
 // checkStops verifies that one change stops a replica at most twice, which shows that no controller undoes another's step.
 func checkStops() *Checker {
 	allowances := map[slotName]allowance{}
+	lastCounted := map[slotName]*instance{}
 	stopped := map[*instance]bool{}
 
 	observe := func(w *World) error {
@@ -172,8 +175,17 @@ func checkStops() *Checker {
 			return nil
 		}
 
-		w.examined("STOPS")
+		// Cells that become free together may each start the replica before they hear of the others. The losers of
+		// one such race count as one stop.
 		name := slotName{i.key, i.id.Slot}
+		last := lastCounted[name]
+		lostSameRace := last != nil && last.node != n && i.readySince == 0 && (i.started-last.started).Abs() < raceWindow
+		if lostSameRace {
+			return nil
+		}
+		lastCounted[name] = i
+
+		w.examined("STOPS")
 		a := allowances[name]
 
 		// Each side of a partition may have started the replica, and all but one of those instances have to stop.
