@@ -406,15 +406,12 @@ func (g *group) alone(uid uint64) config {
 }
 
 // witnesses returns the cells that confirm a new volume, and how many must. That is a majority, so that two sides of a
-// partition cannot both create it, unless the volume will use ap or the cluster is too small to have one.
+// partition cannot both create it, unless the volume will use ap.
 func (g *group) witnesses() (cells []wire.CellID, needed int) {
 	cells = g.ranked()
 	cells = cells[:min(len(cells), witnessesMax)]
-	if d := g.demand; d != nil {
-		defaultsToAP := d.Policy == workload.FailoverDefault && len(cells) < 3
-		if d.Policy == workload.FailoverAP || defaultsToAP {
-			return cells, 0
-		}
+	if g.demand != nil && g.demand.Policy == workload.FailoverAP {
+		return cells, 0
 	}
 
 	return cells, len(cells)/2 + 1
