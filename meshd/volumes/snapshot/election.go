@@ -16,8 +16,8 @@ import (
 const (
 	requestInterval = 200 * time.Millisecond
 	stagger         = 700 * time.Millisecond // delay between the replicas' attempts to take over
-	witnessesMax    = 31
-	witnessTimeout  = 10 * time.Second
+	confirmersMax   = 31
+	confirmTimeout  = 10 * time.Second
 )
 
 // election is this cell's attempt to win an epoch: for itself or, in a planned move, for its successor.
@@ -405,11 +405,11 @@ func (g *group) alone(uid uint64) config {
 	return c
 }
 
-// witnesses returns the cells that confirm a new volume, and how many must. That is a majority, so that two sides of a
+// confirmers returns the cells that confirm a new volume, and how many must. That is a majority, so that two sides of a
 // partition cannot both create it, unless the volume will use ap.
-func (g *group) witnesses() (cells []wire.CellID, needed int) {
+func (g *group) confirmers() (cells []wire.CellID, needed int) {
 	cells = g.ranked()
-	cells = cells[:min(len(cells), witnessesMax)]
+	cells = cells[:min(len(cells), confirmersMax)]
 	if g.demand != nil && g.demand.Policy == workload.FailoverAP {
 		return cells, 0
 	}
@@ -430,8 +430,8 @@ func (g *group) claim() {
 		return
 	}
 
-	cells, needed := g.witnesses()
-	// A published claim blocks all others, so it is made only if enough witnesses are alive to confirm it.
+	cells, needed := g.confirmers()
+	// A published claim blocks all others, so it is made only if enough confirmers are alive to confirm it.
 	if len(slices.DeleteFunc(cells, func(id wire.CellID) bool { return !g.alive(id) })) >= needed {
 		g.want = durable{Config: g.alone(g.config.Random() | 1), Fresh: true} // a UID of 0 would mean no volume
 	}
@@ -446,15 +446,15 @@ func (g *group) uncontested(claim *config) bool {
 	return !storesOther && !slices.ContainsFunc(g.reports, func(e evidence) bool { return e.Config != *claim })
 }
 
-// witness answers a claim, but not before this cell knows which volumes its own volumed has.
-func (g *group) witness(from wire.CellID, m *message) {
+// answerClaim answers a claim, but not before this cell knows which volumes its own volumed has.
+func (g *group) answerClaim(from wire.CellID, m *message) {
 	if g.listed || !g.host.Helper(HelperName).Expected {
 		g.send(from, message{Kind: kindClaimReply, Granted: g.uncontested(&m.Config)})
 	}
 }
 
-// confirmClaim creates a claimed volume once enough witnesses agree. It waits for a live witness that objects, and up
-// to witnessTimeout for one that is silent.
+// confirmClaim creates a claimed volume once enough confirmers agree. It waits for a live confirmer that objects, and up
+// to confirmTimeout for one that is silent.
 func (g *group) confirmClaim() {
 	c := &g.want.Config
 
@@ -470,13 +470,13 @@ func (g *group) confirmClaim() {
 	}
 
 	// This cell's store may be behind. A majority keeps two sides of a partition from both creating the volume, but a
-	// single live witness may know of data that the majority has not heard of.
-	cells, needed := g.witnesses()
+	// single live confirmer may know of data that the majority has not heard of.
+	cells, needed := g.confirmers()
 	waiting := false
 	for _, id := range cells {
 		if granted, replied := g.election.replies[id]; granted {
 			needed--
-		} else if g.alive(id) && (replied || g.since(g.election.begins) < witnessTimeout) {
+		} else if g.alive(id) && (replied || g.since(g.election.begins) < confirmTimeout) {
 			waiting = true
 		}
 	}

@@ -353,9 +353,9 @@ func (c *Driver) Receive(from wire.CellID, payload []byte) {
 	}
 
 	g := c.touch(name)
-	// A cell without volumed is a witness too. All other messages need the state that volumed has saved.
+	// A cell without volumed is a confirmer too. All other messages need the state that volumed has saved.
 	if m.Kind == kindClaim {
-		g.witness(from, &m)
+		g.answerClaim(from, &m)
 	}
 	if !c.listed {
 		return

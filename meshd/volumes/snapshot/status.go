@@ -293,7 +293,7 @@ func (r reporter) obstacle() string {
 	case c.Owner == 0 && len(r.reports) > 0:
 		return "the data comes from another cluster"
 	case c.Epoch == 0: // the volume has yet to be created
-		cells, needed := r.witnesses()
+		cells, needed := r.confirmers()
 		reachable := slices.DeleteFunc(cells, func(id wire.CellID) bool { return !r.alive(id) })
 
 		// A cell creates a volume by publishing a claim, a config of epoch 0, which must be the only report.
