@@ -165,7 +165,8 @@ func (r *restoreRun) endInterrupted(abort bool) error {
 	}
 	if len(interrupted) == 0 && len(r.results) == 0 {
 		return exit.Errorf(exit.Failed, "there is no unfinished restore of %s\n"+
-			"  `colloid releases` lists the restores that have finished.",
+			"  `colloid releases` lists the restores that have finished.\n"+
+			"  If a host failed just as a restore began, the project can stop when that host returns. In that case, use --abort.",
 			cmp.Or(r.project, "any project"))
 	}
 

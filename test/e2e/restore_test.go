@@ -430,6 +430,9 @@ func (f shopFixture) failAt(step, count int, losesHost, goesBack bool) (next int
 	if losesHost && hasGoneBack {
 		f.chooseRelease(step)
 	}
+	if losesHost && step == 1 {
+		f.abortLateRestore()
+	}
 	f.expect(http.MethodGet, "shop", count+1)
 
 	return count + 1, isKilled
@@ -456,6 +459,19 @@ func (f shopFixture) chooseRelease(number int) {
 		}
 
 		f.colloid(0, "resolved", "resolve", conflict.Key, "--take", fmt.Sprint(chosen+1))
+	}
+}
+
+// abortLateRestore ends a restore that a host has brought back, after it had died as the only one that knew of it.
+func (f shopFixture) abortLateRestore() {
+	status, err := f.Running()[0].Status(f.t.Context())
+	f.must(err)
+
+	for _, w := range status.Workloads {
+		if w.Restoring {
+			f.colloid(0, "", "restore", "shop", "--abort")
+			return
+		}
 	}
 }
 
