@@ -163,7 +163,7 @@ func TestSeedsThatHaveFailed(t *testing.T) {
 		27030100:   "four cells become free for one replica at the same time",
 		27030113:   "the only member is asked to leave",
 		27030197:   "the relays of a cell behind NAT shut down before it",
-		27040130: "both sides of a split pair are asked to create one snapshot volume",
+		27040130:   "both sides of a split pair are asked to create one snapshot volume",
 		91000004:   "the duplicates from a partition into three are stopped",
 		91000946:   "a cell is drained during the probation of an update with stop_first",
 		91000988:   "two rivals leave a cell at the same time",
