@@ -77,7 +77,7 @@ func TestBackupsOfDifferences(t *testing.T) {
 	testenv.Guards(t, testenv.Data)
 	t.Parallel()
 	withEachKind(t, func(t *testing.T, f *backupFixture) {
-		f.configure(f.destination, backupPassword, "every 24h")
+		f.configure(f.destination, backupPassword)
 		f.countTo(1)
 		f.fill("large", 8)
 		f.now()
@@ -159,7 +159,7 @@ func TestASlowBackupHoldsNothingUp(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	withEachKind(t, func(t *testing.T, f *backupFixture) {
-		f.configure(f.destination, backupPassword, "every 24h")
+		f.configure(f.destination, backupPassword)
 		f.countTo(1)
 		f.fill("large", 24)
 		f.inVolume("truncate -s 80M sparse; echo precious >note")

@@ -61,7 +61,7 @@ func startDiskBackups(t *testing.T, size string) *backupFixture {
 
 	f.applyText("stateful db { process %s; port %d; project db; replication sync; volume data /data size=128mb }", f.Program("hello"), f.port)
 	f.served(f.Running(), "ok")
-	f.configure(f.destination, backupPassword, "every 24h")
+	f.configure(f.destination, backupPassword)
 	return f
 }
 
@@ -230,7 +230,7 @@ func TestTheWeeklyCheckFindsACorruptFileSystem(t *testing.T) {
 	f.expectServed(2)
 
 	id := f.now()
-	f.configure(f.destination, backupPassword, "every 24h", "check_every 1s")
+	f.configure(f.destination, backupPassword, "check_every 1s")
 	f.awaitAlarm("new backups copy the damage", true)
 
 	f.configure(f.destination, backupPassword, "every 48h")
@@ -306,7 +306,7 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 		mc admin policy attach s3 hosts --user %[4]s`, mc, guide[1], endpoint, s3KeyID, s3Secret)))
 
 	f.deploy("volume data /data")
-	f.configure("s3:"+endpoint+"/shop-backups/colloid", backupPassword, "every 24h", "s3_key "+s3KeyID+" "+s3Secret)
+	f.configure("s3:"+endpoint+"/shop-backups/colloid", backupPassword, "s3_key "+s3KeyID+" "+s3Secret)
 	f.countTo(2)
 	f.now()
 	f.countTo(3)
@@ -341,7 +341,7 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 
 	recovery := strings.Replace(guide[2], "2026-01-02T03:00:00Z", beforeTheft.UTC().Format(time.RFC3339), 1)
 	f.must(asOperator("cd " + f.destination + "\n" + recovery + "chmod -R a+rwX ."))
-	f.configure(f.destination+"/recovered/colloid", backupPassword, "every 24h")
+	f.configure(f.destination+"/recovered/colloid", backupPassword)
 	f.backup(0, "restore", "--all", "--yes")
 	f.expectServed(3)
 }
@@ -413,7 +413,7 @@ func (f *syncFixture) checkRestore(b *backupFixture) {
 func (f *syncFixture) startBackups() *backupFixture {
 	needRestic(f.t)
 	b := &backupFixture{volumeFixture{fixture: f.fixture}, backupDirectory(f.t)}
-	b.configure(b.destination, backupPassword, "every 24h")
+	b.configure(b.destination, backupPassword)
 	b.now()
 	return b
 }
@@ -427,7 +427,7 @@ func TestAStoppedVolumeIsUploadedOnlyAfterAChange(t *testing.T) {
 
 	f := startBackups(t, 3, syncHelpers...)
 	f.deploy("replication sync; volume data /data size=64mb")
-	f.configure(f.destination, backupPassword, "every 24h")
+	f.configure(f.destination, backupPassword)
 	backUp := func() (added uint64) {
 		f.awaitStatus("the volume to be unmounted", func(s *api.Status) bool {
 			return !s.Volumes[0].Serving && len(cluster.MountsBelow(f.owner.Directory+"/mountd")) == 0

@@ -61,7 +61,7 @@ func TestEveryBackupOfARandomHistoryRestoresWithoutColloid(t *testing.T) {
 	h.must(shellIn(h.Directory, "for n in 1 2 3; do ln cell-$n.disk cell-$n/disk; done"))
 
 	h.resize()
-	h.configure(h.destination, backupPassword, "every 24h", "keep_all 2m")
+	h.configure(h.destination, backupPassword, "keep_all 2m")
 	h.write()
 	h.backUp("--full")
 

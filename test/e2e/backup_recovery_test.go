@@ -241,7 +241,7 @@ func TestARebuiltClusterRestoresFromItsOwnBackups(t *testing.T) {
 	t.Parallel()
 	lost := startBackups(t, 1)
 	lost.deploy("volume data /data freeze=1m")
-	lost.configure(lost.destination, backupPassword, "every 24h")
+	lost.configure(lost.destination, backupPassword)
 	lost.countTo(2)
 	id := lost.now()
 	lost.backup(0, "verify")
@@ -250,7 +250,7 @@ func TestARebuiltClusterRestoresFromItsOwnBackups(t *testing.T) {
 	f := startBackups(t, 1)
 	f.port = lost.port
 	f.deploy("volume data /data freeze=1m")
-	f.configure(lost.destination, backupPassword, "every 24h")
+	f.configure(lost.destination, backupPassword)
 	f.countTo(1)
 	f.now()
 	f.backupFails("several clusters", "restore", "shop", "--yes")
@@ -263,7 +263,7 @@ func TestARebuiltClusterRestoresFromItsOwnBackups(t *testing.T) {
 	f.backup(0, "restore", "shop", "--yes")
 	f.expectServed(3)
 
-	f.configure(lost.destination, backupPassword, "every 24h", "verify_every 1s")
+	f.configure(lost.destination, backupPassword, "verify_every 1s")
 	f.awaitStatus("the periodic verification", func(s *api.Status) bool { return !s.Volumes[0].BackupVerified.IsZero() })
 	f.awaitAlarm("backups", false)
 }

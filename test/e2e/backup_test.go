@@ -56,6 +56,13 @@ func (f *backupFixture) deploy(settings string) {
 // configure writes the policy of all cells, and waits until they report the destination.
 func (f *backupFixture) configure(destination, password string, lines ...string) {
 	f.t.Helper()
+
+	// With the default interval, a backup would begin whenever a test crosses a multiple of five minutes on the clock.
+	setsInterval := func(line string) bool { return strings.HasPrefix(line, "every ") }
+	if !slices.ContainsFunc(lines, setsInterval) {
+		lines = append(lines, "every 24h")
+	}
+
 	policy := fmt.Sprintf("destination %s\npassword %q\n%s\n", destination, password, strings.Join(lines, "\n"))
 	for cell := range f.Cells {
 		f.must(f.WriteHelperPolicy(cell, "backup", policy))
@@ -188,7 +195,7 @@ func TestABrokenProjectSetsNoOtherBack(t *testing.T) {
 	f := startBackups(t, 1)
 	f.deploy("volume data /data")
 	f.applyText("stateful blog { process %s; replicas 0 }", f.Program("hello"))
-	f.configure(f.destination, backupPassword, "every 24h")
+	f.configure(f.destination, backupPassword)
 	f.countTo(1)
 	first := f.now()
 
@@ -224,7 +231,7 @@ func TestAWaitingProjectTakesNoRoomInARestore(t *testing.T) {
 	testenv.Guards(t, testenv.Data)
 	t.Parallel()
 	f := startBackups(t, 1)
-	f.configure(f.destination, backupPassword, "every 24h")
+	f.configure(f.destination, backupPassword)
 
 	// Each project reserves more than half of the host.
 	deploy := func(name string, want api.WorkloadState) {
@@ -582,7 +589,7 @@ func TestRestoreRefusesABackupThatLacksAVolume(t *testing.T) {
 	t.Parallel()
 	f := startBackups(t, 1)
 	f.deploy("volume data /data every=1h")
-	f.configure(f.destination, backupPassword, "every 24h")
+	f.configure(f.destination, backupPassword)
 	f.countTo(2)
 	id := f.now()
 	f.countTo(3)

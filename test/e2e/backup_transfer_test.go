@@ -99,7 +99,7 @@ func TestTheHostsFinishADownloadWithoutTheOperator(t *testing.T) {
 func startSlowRestore(t *testing.T) (*backupFixture, *command) {
 	f := startBackups(t, 3, syncHelpers...)
 	f.deploy("volume data /data size=256mb")
-	f.configure(f.destination, backupPassword, "every 24h")
+	f.configure(f.destination, backupPassword)
 	f.countTo(2)
 	f.inVolume("head -c 100M /dev/urandom >large")
 	f.now()

@@ -25,7 +25,7 @@ func startLoneVolume(t *testing.T) loneVolume {
 	f.colloid(0, "release 1", f.applying("db", 1)...)
 
 	backups := &backupFixture{f.volumeFixture, backupDirectory(t)}
-	backups.configure(backups.destination, backupPassword, "every 24h")
+	backups.configure(backups.destination, backupPassword)
 	return loneVolume{f, backups}
 }
 

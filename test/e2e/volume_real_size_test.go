@@ -108,7 +108,7 @@ func TestSafetyNetsWorkWithDataOnMostOfTheDisks(t *testing.T) {
 	f.in("db", verify)
 
 	backups := &backupFixture{f.volumeFixture, backupDirectory(t)}
-	backups.configure(backups.destination, backupPassword, "every 24h")
+	backups.configure(backups.destination, backupPassword)
 	f.colloid(0, "", "backups", "now")
 	f.in("db", "write table 1; rm sums")
 	f.colloid(0, "restored", "restore", "db", "--yes")
