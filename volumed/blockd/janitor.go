@@ -179,7 +179,9 @@ func (j *janitor) tidy() {
 	isDone := false
 
 	switch c := j.conditions(); {
-	case j.expire():
+	case j.expire(), j.log.NeedsCollection():
+		// Deleted snapshots still take their space. It would look like a further shortage, and a measurement would no longer
+		// tell the host's other volumes that it can be freed.
 		signal(j.garbage)
 	case c.room.Blocked > 0 || j.isFull.Load():
 		j.yieldToWrites(c.room.Blocked)

@@ -268,3 +268,31 @@ func TestAProtectedSnapshotYieldsOnlyIfItsVolumeHasFilledTheDisk(t *testing.T) {
 		})
 	}
 }
+
+func TestADeletedSnapshotCountsAsFreeSpaceUntilItIsCollected(t *testing.T) {
+	o := newSoleOwner(t)
+	for _, letters := range []string{"aaaaaaaa", "bbbbbbbb", "cccccccc"} {
+		o.fill(letters)
+		o.take()
+	}
+
+	// The test takes the janitor's steps itself.
+	o.history.cancel()
+	o.history.workers.Wait()
+	j := &janitor{history: o.history}
+
+	o.taken.Store(1<<30 + extentSize)
+	o.history.refreshRoom()
+	testenv.Eventually(t, "the shortage", func() bool { return j.conditions().isShort() })
+	mustSucceed(t, j.measure())
+	evictable := j.conditions().evictable()
+
+	j.tidy()
+	j.tidy()
+	if left := len(j.rank()); left != 2 {
+		t.Errorf("%d of 3 snapshots are left, although the space of one ends the shortage", left)
+	}
+	if now := j.conditions().evictable(); now != evictable {
+		t.Errorf("the other volumes count on %d bytes instead of %d, although none are freed yet", now, evictable)
+	}
+}

@@ -8,6 +8,9 @@ import (
 // extentsPerStep limits the extents that the collector frees while it holds up the writes.
 const extentsPerStep = 32
 
+// NeedsCollection reports whether a snapshot has been deleted since the last Collect began.
+func (l *Log) NeedsCollection() bool { return l.hasDeleted.Load() }
+
 // Collect frees the space that no snapshot needs. The caller runs it after Open, and after it has deleted snapshots or rolled back.
 // It keeps no state on the device, so it may be interrupted at any point.
 //
@@ -20,6 +23,7 @@ func (l *Log) Collect(pace func(copied int64)) error {
 
 	// Snapshots that are deleted from now on only make the collector keep too much. Those that are taken from now on need none of
 	// the records before the current epoch.
+	l.hasDeleted.Store(false)
 	c := collector{Log: l, began: l.currentRoot(), pace: pace}
 
 	// The steps that read nothing come first, so that a damaged header cannot keep a disk full.

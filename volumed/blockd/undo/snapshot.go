@@ -175,6 +175,7 @@ func (l *Log) Evict(id uint64, loss Loss) error {
 		}
 
 		next.Snapshots = slices.Delete(next.Snapshots, i, i+1)
+		l.hasDeleted.Store(true)
 		return nil
 	})
 }

@@ -91,6 +91,7 @@ type Log struct {
 	device     Device
 	layout     Layout
 	indexBytes *atomic.Int64 // see Config
+	hasDeleted atomic.Bool   // see NeedsCollection
 
 	// The three locks are taken in the order of their declaration.
 
