@@ -15,10 +15,18 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"colloid.net/test/tiers/report"
+)
+
+const (
+	simulator = "colloid.net/test/sim"
+
+	// simulatorSuffix ends the name of the simulator's record. Two runs that wrote to one record would mix their lines.
+	simulatorSuffix = "-simulator"
 )
 
 func main() {
@@ -50,6 +58,7 @@ type toolchain struct {
 	records  string
 	packages []string
 	appends  bool // keep the records of earlier runs
+	isIdle   bool // use only the CPU time that no other process wants
 }
 
 func (t toolchain) run(tier string, patterns []string) (passed, failed int, err error) {
@@ -107,6 +116,27 @@ func (t toolchain) testAll(name, tier string, skipped []string) (result report.R
 	return result.With(last), err
 }
 
+// testAllAtOnce is like testAll, but runs the simulator beside the other tests, in the CPU time that they leave while they
+// wait. The simulator has its own clock, so the delay cannot fail it.
+func (t toolchain) testAllAtOnce(name, tier string, skipped []string) (report.Result, error) {
+	isSimulator := func(p string) bool { return strings.HasPrefix(p+"/", simulator+"/") }
+	others := t
+	others.packages = slices.DeleteFunc(slices.Clone(t.packages), isSimulator)
+	idle := t
+	idle.packages = slices.DeleteFunc(slices.Clone(t.packages), func(p string) bool { return !isSimulator(p) })
+	idle.isIdle = true
+
+	var simulated report.Result
+	var simulatorErr error
+	var background sync.WaitGroup
+	background.Go(func() { simulated, simulatorErr = idle.testAll(name+simulatorSuffix, tier, nil) })
+
+	result, err := others.testAll(name, tier, skipped)
+	background.Wait()
+
+	return result.With(simulated), errors.Join(err, simulatorErr)
+}
+
 func (t toolchain) goTest(name, tier string, arguments ...string) (report.Result, error) {
 	defer announce(name)()
 
@@ -122,15 +152,19 @@ func (t toolchain) goTest(name, tier string, arguments ...string) (report.Result
 
 	// Go's timeout includes the wait for admission. An admitted test has a deadline of its own.
 	timeout := "1h"
-	if tier == "soak" || slices.Contains(arguments, endToEnd) {
+	if tier == "soak" || t.isIdle || slices.Contains(arguments, endToEnd) {
 		timeout = "24h"
 	}
 
 	// One package more than there are CPUs uses the time in which tests wait. The compiler is a tenth faster with fewer
 	// garbage collections; the tests keep the default.
-	command := exec.Command("go", "test", "-json", "-vet=off", "-timeout", timeout,
-		"-p", strconv.Itoa(runtime.GOMAXPROCS(0)+1), "-toolexec", "env GOGC=400")
-	command.Args = append(command.Args, arguments...)
+	line := []string{"go", "test", "-json", "-vet=off", "-timeout", timeout,
+		"-p", strconv.Itoa(runtime.GOMAXPROCS(0) + 1), "-toolexec", "env GOGC=400"}
+	if t.isIdle {
+		line = append([]string{"chrt", "--idle", "0"}, line...)
+	}
+
+	command := exec.Command(line[0], append(line[1:], arguments...)...)
 	command.Env = append(os.Environ(), "COLLOID_TIER="+tier)
 	command.Stderr = os.Stderr
 

@@ -18,11 +18,14 @@ import (
 func (t toolchain) resume(tier string) (report.Result, error) {
 	commit := cleanCommit()
 	if commit == "" {
-		return t.testAll(tier, tier, nil)
+		return t.testAllAtOnce(tier, tier, nil)
 	}
 
 	name := tier + "-" + commit + "-" + settingsDigest(os.Environ())
 	record, _ := os.ReadFile(t.recordPath(name)) // the first run has none
+	simulated, _ := os.ReadFile(t.recordPath(name + simulatorSuffix))
+	record = append(record, simulated...)
+
 	earlier, err := report.Summarize(bytes.NewReader(record), io.Discard, isStrict())
 	if err != nil {
 		return report.Result{}, err
@@ -31,12 +34,12 @@ func (t toolchain) resume(tier string) (report.Result, error) {
 	packages, tests := finished(earlier)
 	if len(record) > 0 {
 		fmt.Printf("Resuming after %d packages and %d end-to-end tests. To start again, delete %s.\n",
-			len(packages), len(tests), t.recordPath(name))
+			len(packages), len(tests), t.recordPath(name+"*"))
 	}
 
 	t.appends = true
 	t.packages = slices.DeleteFunc(t.packages, func(p string) bool { return slices.Contains(packages, p) })
-	result, err := t.testAll(name, tier, tests)
+	result, err := t.testAllAtOnce(name, tier, tests)
 
 	for _, test := range earlier.Failed {
 		switch {
