@@ -30,6 +30,9 @@ const (
 // AdmittedVariable is set in the environment of a test binary that an admitted test runs, which needs no slots of its own.
 const AdmittedVariable = "COLLOID_TEST_ADMITTED"
 
+// quietWait is how long a test waits for its slots before it says so.
+const quietWait = 2 * time.Minute
+
 // admitted has the names of this process's tests that hold slots.
 var admitted sync.Map
 
@@ -46,8 +49,10 @@ func Admit(t testing.TB, load Load) {
 	}
 
 	queued := time.Now()
+	notice := time.AfterFunc(quietWait, func() { t.Attr(WaitsAttribute, "other tests have this machine's slots") })
 	// Not os.TempDir, which differs between processes.
 	release, err := slots{prefix: "/tmp/colloid-test-slot-", count: Slots()}.take(load)
+	notice.Stop()
 	if err != nil {
 		t.Fatalf("wait for a slot: %v", err)
 	}
@@ -68,7 +73,26 @@ func Admit(t testing.TB, load Load) {
 }
 
 // Slots returns the number of the machine's slots. It follows a container's CPU quota.
-func Slots() int { return 2 * runtime.GOMAXPROCS(0) }
+func Slots() int {
+	// GOMAXPROCS follows a quota, but only down to two CPUs.
+	if hasQuotaOfOneCPU("/sys/fs/cgroup") {
+		return 2
+	}
+	return 2 * runtime.GOMAXPROCS(0)
+}
+
+// hasQuotaOfOneCPU reports whether a cgroup of version 1 or 2 may use at most one CPU. A container sees its own cgroup as the root.
+func hasQuotaOfOneCPU(root string) bool {
+	var limit []byte
+	for _, name := range []string{"cpu.max", "cpu/cpu.cfs_quota_us", "cpu/cpu.cfs_period_us"} {
+		text, _ := os.ReadFile(path.Join(root, name)) // each version has only its own files
+		limit = append(limit, text...)
+	}
+
+	var quota, period int
+	_, err := fmt.Sscan(string(limit), &quota, &period) // no quota is "max" or -1
+	return err == nil && quota > 0 && quota <= period
+}
 
 func isAdmitted(name string) bool {
 	for ; name != "."; name = path.Dir(name) {

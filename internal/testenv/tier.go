@@ -62,6 +62,9 @@ func Gate(t testing.TB) {
 // GuardsAttribute is the key of the test attribute that Guards sets.
 const GuardsAttribute = "guards"
 
+// WaitsAttribute is the key of the attribute with which a test says why it has not begun. The summary prints it at once.
+const WaitsAttribute = "waits"
+
 // Promise is something that must hold in every run.
 type Promise string
 

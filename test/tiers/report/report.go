@@ -1,5 +1,5 @@
-// Package report summarizes the output of `go test -json`: one line per package, the full output of failures, and the number
-// of skips for each reason.
+// Package report summarizes the output of `go test -json`: one line for each package and each slow test, the full output of
+// failures, and the number of skips for each reason.
 package report
 
 import (
@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/internal/testenv"
 )
@@ -78,6 +79,9 @@ func (e event) topLevel() Test {
 // lineSizeMax bounds one line; a test may print long ones.
 const lineSizeMax = 16 << 20
 
+// slowTest is the duration from which a test that passes gets a line of its own, so that a long package shows its progress.
+const slowTest = time.Minute
+
 // reporter collects the events of a run.
 type reporter struct {
 	Result
@@ -134,8 +138,11 @@ func (r *reporter) handle(e event) {
 		r.failures++
 		r.IsBroken = true
 	case "attr":
-		if e.Key == testenv.GuardsAttribute {
+		switch e.Key {
+		case testenv.GuardsAttribute:
 			r.Guards[e.topLevel()] = e.Value
+		case testenv.WaitsAttribute:
+			fmt.Fprintf(r.out, "wait  %s %s: %s\n", short(e.Package), e.Test, e.Value)
 		}
 	case "pass", "skip", "fail":
 		if e.Test == "" {
@@ -181,6 +188,9 @@ func (r *reporter) testDone(e event, key string) {
 	case "pass":
 		if test.Name == e.Test {
 			r.Passed = append(r.Passed, test)
+		}
+		if test.Name == e.Test && e.Elapsed >= slowTest.Seconds() {
+			fmt.Fprintf(r.out, "ok    %s %s %.0fs\n", short(e.Package), e.Test, e.Elapsed)
 		}
 	case "skip":
 		reason := skipReason(r.output[key])
