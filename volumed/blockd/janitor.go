@@ -223,7 +223,10 @@ func (j *janitor) refresh(c *conditions) bool {
 		return true
 	}
 
-	isUrgent := c.isShort() && j.measureErr == nil
+	// File systems count the history's growth as taken until it is measured, and refuse writes as soon as the disks are short.
+	// A measurement therefore cannot wait for the shortage. It is due once that growth has used half of the free space.
+	isNearlyShort := c.room.isKnown && c.allocated+drift > c.room.Crowded
+	isUrgent := (c.isShort() || isNearlyShort) && j.measureErr == nil
 	if time.Now().Before(j.measureDue) && !isUrgent {
 		return false
 	}

@@ -296,3 +296,32 @@ func TestADeletedSnapshotCountsAsFreeSpaceUntilItIsCollected(t *testing.T) {
 		t.Errorf("the other volumes count on %d bytes instead of %d, although none are freed yet", now, evictable)
 	}
 }
+
+func TestAHistoryIsMeasuredBeforeItsGrowthFillsTheDisk(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("aaaaaaaa")
+	o.take()
+
+	// The test takes the janitor's steps itself. The last measurement was slow, so the next one is far off.
+	o.history.cancel()
+	o.history.workers.Wait()
+	j := &janitor{history: o.history, measureDue: time.Now().Add(time.Hour)}
+	mustSucceed(t, j.measure())
+
+	o.fill("bbbbbbbb")
+	if j.refresh(j.conditions()) {
+		t.Error("the history was measured early, although the disk has plenty of space")
+	}
+
+	const free = 4 * extentSize
+	o.taken.Store(1<<30 - free)
+	var c *conditions
+	testenv.Eventually(t, "the disk's measurement", func() bool {
+		o.history.refreshRoom()
+		c = j.conditions()
+		return !c.isShort() && c.room.Crowded-c.allocated <= free
+	})
+	if !j.refresh(c) {
+		t.Error("the history was not measured, although it has grown by more than the space that is left")
+	}
+}
