@@ -219,6 +219,14 @@ func (c *Controller) HostAddress(id wire.CellID) netip.Addr {
 	return clusternet.Addr(clusternet.Gateway(other.Subnet))
 }
 
+// RelayTo returns the cell that forwards this host's traffic to another host. It returns 0 for a direct path, and for none.
+func (c *Controller) RelayTo(id wire.CellID) wire.CellID {
+	if p := c.peer(id); p != nil && p.via != nil {
+		return p.via.id
+	}
+	return 0
+}
+
 // changed schedules an update of the cells, and of the services that it turns out to affect.
 func (c *Controller) changed() {
 	c.cellsChanged = true

@@ -94,6 +94,30 @@ func TestRedisKeepsItsLastWritesThroughAShutdownOfAllHosts(t *testing.T) {
 	}
 }
 
+// Two of the three replicas are a majority only while the third host relays their traffic.
+func TestRedisKeepsItsLastWritesIfItsRelayShutsDownFirst(t *testing.T) {
+	t.Parallel()
+	m := startMaintained(t, 3)
+	owner := m.owner("first")
+	others := m.hosts.Except(owner)
+	far, relay := others[0], others[1]
+
+	m.on(far, "ip route add blackhole "+owner.Address.String())
+	m.awaitOn(owner, "colloid network check | grep 'tunnel, relayed via'")
+	m.owner("first")
+	m.shell("colloid exec shop-redis -- redis-cli set order last", "OK")
+
+	m.check(m.hosts.Each(func(h *cluster.Host) error {
+		if h != relay {
+			time.Sleep(10 * time.Second)
+		}
+		return h.ShutDown(t.Context())
+	}))
+
+	m.check(m.hosts.Each(func(h *cluster.Host) error { return h.PowerOn(t.Context()) }))
+	m.owner("last")
+}
+
 func TestCellsReboot(t *testing.T) {
 	t.Parallel()
 	m := startMaintained(t, 3)

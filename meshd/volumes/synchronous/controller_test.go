@@ -38,6 +38,7 @@ type cell struct {
 	c       *Driver
 	now     clock.Instant
 	members map[wire.CellID]*controller.Member
+	relays  map[wire.CellID]wire.CellID // by destination
 	values  map[string][]byte
 	spec    *workload.Spec
 	target  wire.CellID
@@ -72,6 +73,7 @@ func (c *cell) Now() clock.Instant                 { return c.now }
 func (c *cell) Wall() time.Time                    { return time.Unix(1e9, int64(c.now)) }
 func (*cell) SetBlockPort(uint16)                  {}
 func (*cell) HostAddress(wire.CellID) netip.Addr   { return netip.Addr{} }
+func (c *cell) RelayTo(id wire.CellID) wire.CellID { return c.relays[id] }
 func (*cell) Authority() controller.Authority      { return admitAll{} }
 func (*cell) Store() controller.Reader             { return hasher{} }
 func (*cell) Helper(string) controller.HelperState { return controller.HelperState{} }

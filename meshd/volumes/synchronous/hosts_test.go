@@ -39,6 +39,23 @@ func TestTheOwnerLetsOnlyAMinorityShutDown(t *testing.T) {
 	}
 }
 
+func TestAStoppingFollowerStaysWhileItRelaysForTheOther(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+
+	c.relays = map[wire.CellID]wire.CellID{3: 2}
+	c.shutDown(2)
+	if got := c.c.groups[testGroup].reports[1].Dispensable; len(got) > 0 {
+		t.Errorf("%v may exit, although the owner has no other path to a follower", got)
+	}
+
+	c.relays = nil
+	c.wait(2 * stepInterval)
+	if got := c.c.groups[testGroup].reports[1].Dispensable; !slices.Equal(got, []uint64{2}) {
+		t.Errorf("with a direct path to the other follower, %v may exit", got)
+	}
+}
+
 func TestAStoppingFollowerStaysWhileItIsNeeded(t *testing.T) {
 	for name, release := range map[string]func(*cell){
 		"the owner can do without it": func(c *cell) {

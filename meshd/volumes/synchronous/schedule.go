@@ -121,8 +121,9 @@ func (g *group) isSettled() bool {
 
 // isContent reports whether a leader has the replicas that it wants, and waits for nothing.
 func (l *leader) isContent() bool {
-	isBehind := func(m *blockpb.Member) bool { return !m.Voter || !m.Responding || !m.Current }
-	isComplete := len(l.answers) == len(l.local.Members) && !slices.ContainsFunc(l.local.Members, isBehind)
+	// A change of relays is no event, so the leader polls while a member shuts down.
+	isUnsteady := func(m *blockpb.Member) bool { return !l.remains(m) || !m.Current }
+	isComplete := len(l.answers) == len(l.local.Members) && !slices.ContainsFunc(l.local.Members, isUnsteady)
 	mayMoveSoon := isSick(l.local) || l.destination != 0 || l.shunned() != 0
 	return isComplete && l.local.Formatted && !mayMoveSoon
 }

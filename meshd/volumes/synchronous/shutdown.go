@@ -15,11 +15,17 @@ import (
 // that flag is already set while the instances save their data, for which they need the other replicas.
 func (c *Driver) isStopping(cell wire.CellID) bool { return c.hosts[cell].GetStopping() }
 
+// remains reports whether the leader can still count on a member when the stopping cells are off. A relay takes with it
+// the members that are reached through it.
+func (l *leader) remains(m *blockpb.Member) bool {
+	cell := wire.CellID(m.Cell)
+	return m.Voter && m.Responding && !l.isStopping(cell) && !l.isStopping(l.config.Network.RelayTo(cell))
+}
+
 // dispensable returns the stopping cells among the voters, if the remaining voters are a majority.
 func (l *leader) dispensable() (cells []uint64) {
-	remains := func(m *blockpb.Member) bool { return m.Voter && m.Responding && !l.isStopping(wire.CellID(m.Cell)) }
 	for _, m := range l.local.Members {
-		if m.Voter && l.isStopping(wire.CellID(m.Cell)) && commitQuorum(l.local).isMajority(remains) {
+		if m.Voter && l.isStopping(wire.CellID(m.Cell)) && commitQuorum(l.local).isMajority(l.remains) {
 			cells = append(cells, m.Cell)
 		}
 	}
