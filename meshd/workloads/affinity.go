@@ -351,6 +351,11 @@ func (ty *tenancy) moveWithLead(view *workloadView, from wire.CellID) wire.CellI
 		return 0
 	}
 
+	// A member that took the lead's place there would end the very move that it follows.
+	if !ty.canHost(&ty.cells.get(to).Cell, 0, slices.Concat(ty.services(lead, 0), services)) {
+		return 0
+	}
+
 	leaders := ty.tenants(lead, 0, desiredRevisions)
 	concernsOnlyLead := ty.views.hasCrashedOn(from, leaders...) || !ty.canHost(cell, 0, leaders)
 	serves := slices.ContainsFunc(services, func(t tenant) bool { return ty.serves(t.view, 0, from) })
@@ -363,7 +368,7 @@ func (ty *tenancy) moveWithLead(view *workloadView, from wire.CellID) wire.CellI
 // mayFollow reports whether a member can be stopped and started again, and can expect to work on a cell.
 func (ty *tenancy) mayFollow(t tenant, to wire.CellID) bool {
 	cell, affinity := &ty.cells.get(to).Cell, placement.Affinity{LimitMiB: t.spec.MemoryMiB}
-	isOpen := !cell.Closed && affinity.MayFollow(cell) && ty.canHost(cell, 0, []tenant{t})
+	isOpen := !cell.Closed && affinity.MayFollow(cell)
 	isMovable := t.view.isMovableService() && !t.view.frozen && t.spec.Restart != workload.RestartNever
 	return isMovable && isOpen && !ty.hasFailedOn(to, t)
 }

@@ -71,6 +71,19 @@ func TestRebalance_KeepsServicesWithOneHostPortApart(t *testing.T) {
 	}
 }
 
+// One cell has room for only one instance. Each has its turn, so that the lead is sent there in one of the runs.
+func TestRebalance_LeavesTheLastPlaceOnACellToTheLead(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for small := range 4 {
+		play(t, Scenario{Cells: 4, Synchronous: true}, fmt.Sprintf(`
+			at 0s equip %d cpu=250 memory=1024 disk=2048 instances=1
+			at 2s write 0 stateful.d replicas=1 image=/bin/database volume=true shared=true project=p
+			at 20s write 0 wasm.f replicas=1 image=/bin/a project=p avoid=b
+			at 40s write 0 spread.b replicas=1 image=/bin/c project=p`, small))
+	}
+}
+
 func TestVolume_IsCreatedWhileOneOfThreeHostsIsDrained(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: seeds(1)[0], Cells: 3, Synchronous: true})
