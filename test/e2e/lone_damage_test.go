@@ -173,6 +173,31 @@ func TestARestoreOfADamagedLoneVolumeLeadsToItsRescue(t *testing.T) {
 	f.colloid(0, "saved", "backups", "now")
 }
 
+// Without its checkpoint and its superblock, a replica does not even know its size, so nothing can be rescued.
+func TestTheAdviceForALoneVolumeBeyondRescueLeadsToItsBackup(t *testing.T) {
+	t.Parallel()
+	testenv.Full(t)
+	needRestic(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startLoneVolume(t)
+	f.in("db", "echo saved >file; sync -f .")
+	f.colloid(0, "saved", "backups", "now")
+	f.volume(0, "scrub")
+	f.must(shellIn(replicaPath(f.owner, "db-0"), "rm checkpoint*; dd if=/dev/zero of=image bs=4k count=1 conv=notrunc"))
+	_, err := f.owner.KillProgram("blockd")
+	f.must(err)
+	f.awaitOutput(f.owner, "`colloid restore PROJECT` says how", "status")
+
+	refusal := f.colloid(1, "delete the volume's workloads.*", "restore", "db", "--yes")
+	f.colloid(0, "", "delete", "db")
+	f.awaitOutput(f.owner, "db-0 removed", strings.Fields(adviceIn(t, refusal, "volumes rm"))[1:]...)
+	f.colloid(0, "", "restore", "db", "--yes", "--wait")
+	f.in("db", "grep saved file")
+}
+
 func TestANewIntervalInterruptsNoBackup(t *testing.T) {
 	t.Parallel()
 	testenv.Full(t)

@@ -104,8 +104,8 @@ func (t triage) recoveryHint() string {
 	}
 
 	// A damaged replica may be the last copy, so this advice does not lead to its removal.
-	return hint + fmt.Sprintf("If `%s` lists a backup, `colloid restore PROJECT` brings the data back; "+
-		"see \"All replicas of a volume are lost\" in the backup reference. ", cmdline.Format("colloid backups ls %s", t.name)) + t.salvageHint()
+	return hint + fmt.Sprintf("If `%s` lists a backup, `colloid restore PROJECT` says how to return to it. ",
+		cmdline.Format("colloid backups ls %s", t.name)) + t.salvageHint()
 }
 
 // salvageHint says how to get the data of a volume that no replica can continue.
