@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
@@ -261,6 +263,7 @@ func (h *backupHistory) rescue() {
 		cell.Pause()
 	}
 	for _, cell := range h.Cells {
+		h.saveSuperblock(cell)
 		h.must(shellIn(replicaPath(cell, "db-0"), "rm checkpoint*; sync ."))
 	}
 	h.disks.powerOff(h.Cells...)
@@ -286,6 +289,16 @@ func (h *backupHistory) rescue() {
 	clear(h.snapshots)
 	h.must(shellIn(h.Directory, "rm -rf cell-?/blockd/groups/*.retired-*"))
 	h.awaitIdleUnits()
+}
+
+// saveSuperblock writes the first block of a replica's image to its disk. Only the log has the superblock of a recent import,
+// and a replica that loses both cannot be rescued.
+func (h *backupHistory) saveSuperblock(cell *cluster.Cell) {
+	image, err := os.Open(replicaPath(cell, "db-0/image"))
+	h.must(err)
+	defer image.Close()
+
+	h.must(unix.SyncFileRange(int(image.Fd()), 0, 4096, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT))
 }
 
 func (h *backupHistory) awaitIdleUnits() {
