@@ -172,17 +172,18 @@ func TestSeedsThatHaveFailed(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	for seed, situation := range map[uint64]string{
-		27030013:   "one of two volumes has lost its majority before all machines shut down",
-		27030100:   "four cells become free for one replica at the same time",
-		27030113:   "the only member is asked to leave",
-		27030197:   "the relays of a cell behind NAT shut down before it",
-		27040130:   "both sides of a split pair are asked to create one snapshot volume",
-		91000004:   "the duplicates from a partition into three are stopped",
-		91000946:   "a cell is drained during the probation of an update with stop_first",
-		91000988:   "two rivals leave a cell at the same time",
-		6200000108: "an isolated cell goes on booting after a failed leave",
-		6200000162: "cells behind NAT lose their only relay",
-		6200000625: "the flap damping of a better failover candidate ends",
+		27030013:     "one of two volumes has lost its majority before all machines shut down",
+		27030100:     "four cells become free for one replica at the same time",
+		27030113:     "the only member is asked to leave",
+		27030197:     "the relays of a cell behind NAT shut down before it",
+		27040130:     "both sides of a split pair are asked to create one snapshot volume",
+		91000004:     "the duplicates from a partition into three are stopped",
+		91000946:     "a cell is drained during the probation of an update with stop_first",
+		91000988:     "two rivals leave a cell at the same time",
+		6200000108:   "an isolated cell goes on booting after a failed leave",
+		6200000162:   "cells behind NAT lose their only relay",
+		6200000625:   "the flap damping of a better failover candidate ends",
+		202701031799: "a cell returns with the record of a lost instance while an update is stalled",
 	} {
 		if err := Small(seed).Run(nil).Failure; err != nil {
 			t.Errorf("%s: %v", situation, err)

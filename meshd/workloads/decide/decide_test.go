@@ -120,3 +120,31 @@ func TestStaleRecordDoesNotSkipTheProbation(t *testing.T) {
 		t.Errorf("want only the reservation of a successor on probation, got %+v", steps)
 	}
 }
+
+// Cell 1 has stopped its instance as a duplicate of an older one on cell 2, which has just returned. Cell 2 may have lost that
+// instance in a reboot, and forgotten its record in favour of cell 1.
+func TestRevisionIsNotLeftToACellThatHasJustReturned(t *testing.T) {
+	spec := &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1}
+	older := schema.EndpointInstance{Digest: 1, Generation: 1, State: schema.EndpointReady, Current: true, Proven: true, Since: 1}
+	stopped := older
+	stopped.State, stopped.Since = schema.EndpointStopped, 2
+
+	for _, hasJustReturned := range []bool{true, false} {
+		offer := placement.Offer{Flags: schema.FlagProcess, Presence: placement.Up, Trusted: true}
+		live := []*placement.Cell{{ID: 1, Offer: offer}, {ID: 2, Offer: offer}}
+		live[1].Damped = hasJustReturned
+		cluster := &Cluster{
+			Self: 1, Live: live, Authoritative: true, MayStart: true,
+			Cell: func(id wire.CellID) *placement.Cell { return live[id-1] },
+		}
+
+		plan := Decide(cluster, &Workload{
+			Policy: spec, Replicas: 1, Desired: &Revision{Digest: 1, Spec: spec},
+			Instances: []Instance{{EndpointInstance: stopped, Cell: 1}, {EndpointInstance: older, Cell: 2}},
+		})
+		forgets := slices.ContainsFunc(plan.Steps, func(s Step) bool { return s.Action == Forget })
+		if forgets == hasJustReturned {
+			t.Errorf("cell 2 has just returned is %t, and the steps are %+v", hasJustReturned, plan.Steps)
+		}
+	}
+}

@@ -600,6 +600,12 @@ func supersedes(y, x *member) bool {
 		return true
 	}
 
+	// A cell that has just returned is damped. It may already have forgotten an older y in favour of x, and then x is the
+	// last record of the revision.
+	if y.cell.Damped && y.Since < x.Since {
+		return false
+	}
+
 	// A running instance carries on the revision, but does not tell that it has finished.
 	runs := y.active() && !y.reserved() && y.cell.Live()
 	return runs && !x.Finished
