@@ -47,6 +47,9 @@ func (y *year) badMigration() {
 
 	y.goBack(good, undone, fmt.Sprint("colloid rollback shop ", mended, " --with-data --keep-secrets --yes"))
 	y.expectMarker(marker, false)
+
+	// The judge dates an outage from its first failed request, so it must not see a status before this one has ended.
+	y.awaitRecovery()
 }
 
 // goBack runs a command that returns to a version and to the data of a time, and ends before the shop has started again.
