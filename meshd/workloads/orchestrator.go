@@ -193,6 +193,7 @@ func (o *Orchestrator) Reset() {
 	}
 
 	o.rebalancer.requests = nil
+	o.prefetches.withdrawAll()
 	o.views.reset()
 	o.queue.reset()
 	o.prefetches.reset()

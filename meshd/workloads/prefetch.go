@@ -3,6 +3,7 @@ package workloads
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -255,6 +256,16 @@ func (ps *prefetches) withdraw(view *workloadView, p *prefetch) bool {
 	ps.endRequest(p)
 	ps.count--
 	return true
+}
+
+// withdrawAll ends the prefetches for a cluster that the cell has left. runnerd would keep their images until meshd disconnects.
+func (ps *prefetches) withdrawAll() {
+	for _, key := range slices.Sorted(maps.Keys(ps.views.all)) {
+		view := ps.views.all[key]
+		for _, p := range view.prefetches {
+			ps.withdraw(view, p)
+		}
+	}
 }
 
 // prefetchAnswered ends the outstanding request for an instance, if there is one.
