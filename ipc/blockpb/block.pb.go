@@ -239,11 +239,12 @@ func (FileSystem) EnumDescriptor() ([]byte, []int) {
 	return file_block_proto_rawDescGZIP(), []int{3}
 }
 
-// Command is a message from meshd to blockd.
+// Command is a message from meshd to blockd. It has either desired or relaying.
 type Command struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sequence      uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	Desired       *Desired               `protobuf:"bytes,2,opt,name=desired,proto3" json:"desired,omitempty"`
+	Relaying      *bool                  `protobuf:"varint,3,opt,name=relaying,proto3,oneof" json:"relaying,omitempty"` // another host's writes depend on this one as a relay, so a shutdown waits; false on a new connection
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -290,6 +291,13 @@ func (x *Command) GetDesired() *Desired {
 		return x.Desired
 	}
 	return nil
+}
+
+func (x *Command) GetRelaying() bool {
+	if x != nil && x.Relaying != nil {
+		return *x.Relaying
+	}
+	return false
 }
 
 // Desired is the complete desired state of one synchronous volume group on this cell. blockd saves the peers and keeps
@@ -776,6 +784,7 @@ type Host struct {
 	Stopping      bool                   `protobuf:"varint,150,opt,name=stopping,proto3" json:"stopping,omitempty"`                           // the host is shutting down, and has stopped its workloads
 	CpuPressure   bool                   `protobuf:"varint,151,opt,name=cpu_pressure,json=cpuPressure,proto3" json:"cpu_pressure,omitempty"`  // the host's processes spend most of the time waiting for a CPU
 	RoundTrips    []*RoundTrip           `protobuf:"bytes,41,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`       // set by meshd: to the nearest other cells with a blockd, shortest first
+	Relays        []uint64               `protobuf:"fixed64,152,rep,packed,name=relays,proto3" json:"relays,omitempty"`                       // set by meshd: the cells that the volumes mounted here need as relays
 	Witness       *Witness               `protobuf:"bytes,9,opt,name=witness,proto3" json:"witness,omitempty"`                                // absent unless the host policy names one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -891,6 +900,13 @@ func (x *Host) GetCpuPressure() bool {
 func (x *Host) GetRoundTrips() []*RoundTrip {
 	if x != nil {
 		return x.RoundTrips
+	}
+	return nil
+}
+
+func (x *Host) GetRelays() []uint64 {
+	if x != nil {
+		return x.Relays
 	}
 	return nil
 }
@@ -2092,10 +2108,12 @@ var File_block_proto protoreflect.FileDescriptor
 
 const file_block_proto_rawDesc = "" +
 	"\n" +
-	"\vblock.proto\x12\rcolloid.block\"W\n" +
+	"\vblock.proto\x12\rcolloid.block\"\x85\x01\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xd4\x05\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\x12\x1f\n" +
+	"\brelaying\x18\x03 \x01(\bH\x00R\brelaying\x88\x01\x01B\v\n" +
+	"\t_relaying\"\xd4\x05\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -2142,7 +2160,7 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\xc1\x03\n" +
+	"\x04body\"\xda\x03\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
@@ -2157,7 +2175,8 @@ const file_block_proto_rawDesc = "" +
 	"\bstopping\x18\x96\x01 \x01(\bR\bstopping\x12\"\n" +
 	"\fcpu_pressure\x18\x97\x01 \x01(\bR\vcpuPressure\x129\n" +
 	"\vround_trips\x18) \x03(\v2\x18.colloid.block.RoundTripR\n" +
-	"roundTrips\x120\n" +
+	"roundTrips\x12\x17\n" +
+	"\x06relays\x18\x98\x01 \x03(\x06R\x06relays\x120\n" +
 	"\awitness\x18\t \x01(\v2\x16.colloid.block.WitnessR\awitnessB\v\n" +
 	"\t_room_mib\"_\n" +
 	"\aWitness\x12\x0e\n" +
@@ -2387,6 +2406,7 @@ func file_block_proto_init() {
 	if File_block_proto != nil {
 		return
 	}
+	file_block_proto_msgTypes[0].OneofWrappers = []any{}
 	file_block_proto_msgTypes[4].OneofWrappers = []any{
 		(*Event_Host)(nil),
 		(*Event_Status)(nil),

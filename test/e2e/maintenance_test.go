@@ -94,28 +94,40 @@ func TestRedisKeepsItsLastWritesThroughAShutdownOfAllHosts(t *testing.T) {
 	}
 }
 
-// Two of the three replicas are a majority only while the third host relays their traffic.
+// The owner has a majority only while another host relays its traffic.
 func TestRedisKeepsItsLastWritesIfItsRelayShutsDownFirst(t *testing.T) {
 	t.Parallel()
-	m := startMaintained(t, 3)
-	owner := m.owner("first")
-	others := m.hosts.Except(owner)
-	far, relay := others[0], others[1]
+	for name, hosts := range map[string]int{"the relay has a copy": 3, "the relay has no copy": 4} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := startMaintained(t, hosts)
+			owner := m.owner("first")
+			relay := m.hosts.Except(owner)[hosts-2]
+			if hosts > 3 {
+				m.shell("colloid cells add root@" + relay.Name)
+			}
 
-	m.on(far, "ip route add blackhole "+owner.Address.String())
-	m.awaitOn(owner, "colloid network check | grep 'tunnel, relayed via'")
-	m.owner("first")
-	m.shell("colloid exec shop-redis -- redis-cli set order last", "OK")
+			for _, far := range m.hosts.Except(owner)[:hosts-2] {
+				m.on(far, "ip route add blackhole "+owner.Address.String())
+				m.awaitOn(owner, "colloid network check | grep '"+far.Name+" .*tunnel, relayed via'")
+			}
 
-	m.check(m.hosts.Each(func(h *cluster.Host) error {
-		if h != relay {
+			// The owner names a new relay at its next review of the volumes, within 10 s.
 			time.Sleep(10 * time.Second)
-		}
-		return h.ShutDown(t.Context())
-	}))
+			m.same("the owner", m.owner("first").Name, owner.Name)
+			m.shell("colloid exec shop-redis -- redis-cli set order last", "OK")
 
-	m.check(m.hosts.Each(func(h *cluster.Host) error { return h.PowerOn(t.Context()) }))
-	m.owner("last")
+			m.check(m.hosts.Each(func(h *cluster.Host) error {
+				if h != relay {
+					time.Sleep(10 * time.Second)
+				}
+				return h.ShutDown(t.Context())
+			}))
+
+			m.check(m.hosts.Each(func(h *cluster.Host) error { return h.PowerOn(t.Context()) }))
+			m.owner("last")
+		})
+	}
 }
 
 func TestCellsReboot(t *testing.T) {

@@ -395,7 +395,7 @@ var mutants = []mutant{
 	{
 		name:  "hosts-all-followers-may-shut-down",
 		file:  "meshd/volumes/synchronous/shutdown.go",
-		edits: []edit{{"m.Responding && !l.isStopping(cell)", "m.Responding"}},
+		edits: []edit{{"m.Responding && !l.isGoing(m)", "m.Responding"}},
 		suite: suite{"meshd/volumes/synchronous", "TestTheOwnerLetsOnlyAMinorityShutDown"},
 	},
 	{

@@ -54,6 +54,7 @@ type blockd struct {
 	encoded [2][]byte // buffers of isEqual
 
 	isStopping bool // the machine is shutting down, and its instances have exited
+	isRelaying bool // meshd says that another machine needs this one as a relay
 }
 
 type blockReplica struct {
@@ -90,7 +91,7 @@ func newBlockd(n *Node) *blockd {
 }
 
 func (b *blockd) config() synchronous.Config {
-	return synchronous.Config{Desire: b.desire, Random: b.node.world.random.Uint64, Overdue: b.overdue}
+	return synchronous.Config{Desire: b.desire, SetRelaying: b.setRelaying, Random: b.node.world.random.Uint64, Overdue: b.overdue}
 }
 
 // overdue fails the run, because a volume has missed an event. An orchestrator with queued work had yet to send that event.
@@ -116,6 +117,15 @@ func (b *blockd) tell(f func(*synchronous.Driver)) {
 	if n := b.node; b.run == n.run {
 		n.input(func(now clock.Instant) { n.cell.Do(now, func() { f(n.assembly.SyncVolumes) }) })
 	}
+}
+
+func (b *blockd) setRelaying(isRelaying bool) bool {
+	if b.run != b.node.run {
+		return false
+	}
+
+	b.isRelaying = isRelaying
+	return true
 }
 
 func (b *blockd) desire(d *blockpb.Desired) bool {
@@ -230,6 +240,7 @@ func (b *blockd) step() {
 	isConnecting := hasMeshd && b.run != n.run
 	if isConnecting {
 		b.run = n.run
+		b.isRelaying = false
 	}
 
 	for _, r := range slices.Clone(b.replicas) {

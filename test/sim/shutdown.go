@@ -135,7 +135,9 @@ func (b *blockd) linger() {
 				r.successor = 0 // the real blockd hands a volume over only once
 			}
 		}
-		return !slices.ContainsFunc(b.replicas, mustWait) || w.now-began > shutdownWithin
+
+		isNeeded := b.isRelaying || slices.ContainsFunc(b.replicas, mustWait)
+		return !isNeeded || w.now-began > shutdownWithin
 	}
 	b.node.when(mayStop, b.node.PowerOff)
 }

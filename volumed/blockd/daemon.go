@@ -76,6 +76,7 @@ type Daemon struct {
 	sent        map[string]*blockpb.Status
 	sentHost    *blockpb.Host
 	isStopping  bool // the host is shutting down
+	isRelaying  bool // meshd says that another host needs this one as a relay
 	lacksCPU    bool
 }
 
@@ -314,6 +315,7 @@ func (d *Daemon) Connected(s *helper.Session) {
 // Disconnected implements helper.Handler.
 func (d *Daemon) Disconnected(*helper.Session, error) {
 	d.session = nil
+	d.isRelaying = false
 	d.roomMiB.Store(0)
 }
 
@@ -360,6 +362,11 @@ func (d *Daemon) port() uint16 {
 
 // Handle implements helper.Handler.
 func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
+	if command.Relaying != nil {
+		d.isRelaying = command.GetRelaying()
+		return nil
+	}
+
 	want := command.GetDesired()
 	tooLarge := len(want.GetPeers()) > 2*store.MembersMax || len(want.GetMembers()) > store.MembersMax
 	badQuota := want.GetQuota() < 0 || want.GetQuota() > store.SizeMax

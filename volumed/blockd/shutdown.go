@@ -10,7 +10,7 @@ import (
 const lingerMax = time.Minute
 
 // linger implements helper.Process.Release. When all hosts shut down together, those without workloads finish first. Their
-// replicas must stay until the others have saved their data. meshd decides which replicas that applies to.
+// replicas must stay until the others have saved their data, and so must a relay. meshd decides what that applies to.
 func (d *Daemon) linger() {
 	d.process.Do(func() {
 		d.isStopping = true
@@ -21,34 +21,37 @@ func (d *Daemon) linger() {
 	began := time.Now()
 	var logged []string
 	for time.Since(began) < lingerMax && d.ctx.Err() == nil {
-		var needed []string
-		d.process.Do(func() { needed = d.neededVolumes() })
-		if len(needed) == 0 {
+		var roles []string
+		d.process.Do(func() { roles = d.neededRoles() })
+		if len(roles) == 0 {
 			return
 		}
 
-		if time.Since(began) > time.Second && !slices.Equal(needed, logged) {
-			slog.Info("delaying the shutdown while other hosts need these replicas", "volumes", needed, "limit", lingerMax)
-			logged = needed
+		if time.Since(began) > time.Second && !slices.Equal(roles, logged) {
+			slog.Info("delaying the shutdown while other hosts need this one to save their data", "roles", roles, "limit", lingerMax)
+			logged = roles
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
 
-	slog.Warn("stopping although other hosts need these replicas for a majority", "volumes", logged)
+	slog.Warn("stopping although other hosts need this one to save their data", "roles", logged)
 }
 
-// neededVolumes returns the names of the volumes that a shutdown waits for. Only meshd can end that wait.
-func (d *Daemon) neededVolumes() (names []string) {
+// neededRoles describes, for the log, what a shutdown waits for. Only meshd can end that wait.
+func (d *Daemon) neededRoles() (roles []string) {
 	if d.session == nil {
 		return nil
 	}
 
 	for _, v := range d.allVolumes() {
 		if v.want.Load().DelaysShutdown(v.status.Load()) {
-			names = append(names, v.group)
+			roles = append(roles, "replica of "+v.group)
 		}
 	}
+	if d.isRelaying {
+		roles = append(roles, "relay")
+	}
 
-	slices.Sort(names)
-	return names
+	slices.Sort(roles)
+	return roles
 }

@@ -46,6 +46,8 @@ type cell struct {
 	saves   int
 	retries int
 
+	isRelaying bool // as blockd was last told
+
 	parent     *volumes.Controller
 	snapshots  volumestest.Other
 	changes    uint64      // of the spec
@@ -158,8 +160,13 @@ func newCell(t *testing.T, cells wire.CellID) *cell {
 		return true
 	}
 
+	setRelaying := func(isRelaying bool) bool {
+		c.isRelaying = isRelaying
+		return true
+	}
+
 	c.parent = volumes.New(c, c)
-	c.c = New(c, c.parent, Config{Desire: desire, Random: func() uint64 { return testVolume }, Network: c})
+	c.c = New(c, c.parent, Config{Desire: desire, SetRelaying: setRelaying, Random: func() uint64 { return testVolume }, Network: c})
 	c.parent.Attach(&c.snapshots, c.c)
 	c.parent.Reset()
 	for id := wire.CellID(1); id <= cells; id++ {

@@ -22,7 +22,7 @@ import (
 
 const (
 	// roundTripsMax keeps a cell's list of round trips within the size of a value.
-	roundTripsMax = 24
+	roundTripsMax = 22
 	// unmeasured stands for a round trip that no cell has published. It ranks behind all others.
 	unmeasured = time.Hour
 )

@@ -56,6 +56,61 @@ func TestAStoppingFollowerStaysWhileItRelaysForTheOther(t *testing.T) {
 	}
 }
 
+func TestTheOwnerNamesTheRelaysThatItNeeds(t *testing.T) {
+	c := newCell(t, 4)
+	c.settle(1)
+	mounted := c.status(1, 1, 1, 2, 3)
+	mounted.Attached = true
+	c.c.HelperStatus(mounted)
+
+	expect := func(situation string, want ...uint64) {
+		t.Helper()
+		c.wait(reviewInterval)
+		if got := c.c.hosts[1].Relays; !slices.Equal(got, want) {
+			t.Errorf("%s, the relays are %v, want %v", situation, got, want)
+		}
+	}
+
+	c.relays = map[wire.CellID]wire.CellID{3: 4}
+	expect("before any shutdown", 4)
+
+	c.shutDown(4)
+	expect("with a direct path to one follower")
+
+	c.shutDown(2)
+	expect("when that follower stops too", 4)
+
+	c.c.HelperStatus(c.status(1, 1, 1, 2, 3))
+	expect("after the unmount")
+}
+
+func TestARelayWithoutAReplicaStaysWhileItIsNeeded(t *testing.T) {
+	for name, release := range map[string]func(*cell){
+		"the owner can do without it":         func(c *cell) { c.setHost(2, &blockpb.Host{}) },
+		"the owner has stopped its workloads": func(c *cell) { c.setHost(2, &blockpb.Host{Relays: []uint64{1}, Stopping: true}) },
+		"the owner is dead":                   func(c *cell) { c.kill(2) },
+	} {
+		c := newCell(t, 4)
+		c.setHost(2, &blockpb.Host{Relays: []uint64{1}})
+		if !c.isRelaying {
+			t.Fatal("the relay would exit without the owner's consent")
+		}
+
+		c.c.HelperDisconnected()
+		c.isRelaying = false
+		c.setHost(1, &blockpb.Host{})
+		if !c.isRelaying {
+			t.Fatal("a restarted blockd has not been told that its host is a relay")
+		}
+
+		release(c)
+		c.wait(time.Second)
+		if c.isRelaying {
+			t.Errorf("%s, but the relay stays", name)
+		}
+	}
+}
+
 func TestAStoppingFollowerStaysWhileItIsNeeded(t *testing.T) {
 	for name, release := range map[string]func(*cell){
 		"the owner can do without it": func(c *cell) {

@@ -19,7 +19,7 @@ const (
 	// stepInterval is how often a group steps that is not settled.
 	stepInterval = time.Second
 	// reviewInterval is how often all groups step. A review publishes their metrics, and picks up the inputs that have no
-	// event and can wait: addresses, round trips, the age of backups and the calendar of scrubs.
+	// event and can wait: addresses, relays, round trips, the age of backups and the calendar of scrubs.
 	// The simulator fails if a review changes anything else.
 	reviewInterval = 10 * time.Second
 	// placementDelay lets a settled group step once for a burst of the orchestrator's decisions.

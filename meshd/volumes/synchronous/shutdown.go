@@ -9,18 +9,23 @@ import (
 )
 
 // A host that shuts down says so in its host key, and keeps each replica until the volume can do without it. The leader decides
-// that, because two followers that stop together would each count on the other.
+// that, because two followers that stop together would each count on the other. It also names the relays that have to stay.
+
+// relaysMax keeps a cell's list of relays within the size of a value. It allows one relay for each follower of five replicas.
+const relaysMax = 4
 
 // isStopping reports whether a cell is shutting down and its instances have exited. schema.FlagShuttingDown cannot replace it:
 // that flag is already set while the instances save their data, for which they need the other replicas.
 func (c *Driver) isStopping(cell wire.CellID) bool { return c.hosts[cell].GetStopping() }
 
-// remains reports whether the leader can still count on a member when the stopping cells are off. A relay takes with it
-// the members that are reached through it.
-func (l *leader) remains(m *blockpb.Member) bool {
+// isGoing reports whether a member is about to be lost to a shutdown. A relay takes with it the members that are reached through it.
+func (c *Driver) isGoing(m *blockpb.Member) bool {
 	cell := wire.CellID(m.Cell)
-	return m.Voter && m.Responding && !l.isStopping(cell) && !l.isStopping(l.config.Network.RelayTo(cell))
+	return c.isStopping(cell) || c.isStopping(c.config.Network.RelayTo(cell))
 }
+
+// remains reports whether the leader can still count on a member when the stopping cells are off.
+func (l *leader) remains(m *blockpb.Member) bool { return m.Voter && m.Responding && !l.isGoing(m) }
 
 // dispensable returns the stopping cells among the voters, if the remaining voters are a majority.
 func (l *leader) dispensable() (cells []uint64) {
@@ -32,6 +37,49 @@ func (l *leader) dispensable() (cells []uint64) {
 	return cells
 }
 
+// neededRelays returns the cells through which the volumes that are mounted here reach their voters, in ascending order.
+// A relay is listed before it shuts down, so that it cannot exit before this cell has reacted. It is then taken off the
+// list as soon as the remaining voters are a majority.
+func (c *Driver) neededRelays() (relays []uint64) {
+	for _, g := range c.groups {
+		if g.lead == nil || !g.local.GetAttached() {
+			continue
+		}
+
+		hasMajority := commitQuorum(g.local).isMajority(g.lead.remains)
+		for _, m := range g.local.Members {
+			relay := c.config.Network.RelayTo(wire.CellID(m.Cell))
+			mayExit := c.isStopping(relay) && hasMajority
+			if relay != 0 && m.Voter && !mayExit {
+				relays = append(relays, uint64(relay))
+			}
+		}
+	}
+
+	slices.Sort(relays)
+	relays = slices.Compact(relays)
+	return relays[:min(len(relays), relaysMax)]
+}
+
+// commandRelaying tells blockd whether a host that still runs its instances needs this one as a relay.
+func (c *Driver) commandRelaying() {
+	isNeeded := false
+	for cell, host := range c.hosts {
+		if slices.Contains(host.Relays, uint64(c.self)) && c.alive(cell) && !host.Stopping {
+			isNeeded = true
+		}
+	}
+	if c.blockd == nil || isNeeded == c.isRelaying {
+		return
+	}
+
+	if c.config.SetRelaying(isNeeded) {
+		c.isRelaying = isNeeded
+	} else {
+		c.tickAfter(stagger)
+	}
+}
+
 // shouldExcusePeer reports whether the leader should take the casting vote, which makes a stopping or slow voter dispensable.
 func (l *leader) shouldExcusePeer() bool {
 	if l.local.CastingVote == nil || l.isStopping(l.self) {
@@ -39,7 +87,7 @@ func (l *leader) shouldExcusePeer() bool {
 	}
 
 	voters := quorumOf(l.local)
-	if voters.count(func(m *blockpb.Member) bool { return l.isStopping(wire.CellID(m.Cell)) }) > 0 {
+	if voters.count(l.isGoing) > 0 {
 		return true
 	}
 	if voters.count(l.isSlowSpare) == 0 {

@@ -43,3 +43,8 @@ func (c *Client) Event(event *blockpb.Event) error {
 
 // Desire sends a command of the controller, and reports whether it could.
 func (c *Client) Desire(d *blockpb.Desired) bool { return c.Link.Send(&blockpb.Command{Desired: d}) }
+
+// SetRelaying tells blockd whether a shutdown has to wait because this host is a relay, and reports whether it could.
+func (c *Client) SetRelaying(isRelaying bool) bool {
+	return c.Link.Send(&blockpb.Command{Relaying: &isRelaying})
+}
