@@ -139,11 +139,7 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	}
 
 	moves = moves[:min(len(moves), schema.AssignmentsMax)]
-	for _, m := range moves {
-		r.layout.account(schema.ResourcesOf(view.spec), m.From, m.To)
-	}
-
-	rb.request(view, moves, r)
+	rb.request(view, r.layout.admit(view, moves), r)
 	return work
 }
 

@@ -78,6 +78,23 @@ func (l *layout) account(needs schema.Resources, from, to wire.CellID) {
 	l.needed[to] = pending
 }
 
+// admit accounts for the moves of a workload, and returns those that fit. Each workload plans its moves as if it were the
+// only one, so an earlier one may have taken the room.
+func (l *layout) admit(view *workloadView, moves []schema.Assignment) (admitted []schema.Assignment) {
+	needs := schema.ResourcesOf(view.spec)
+	for _, m := range moves {
+		destination := &l.cells.get(m.To).Cell
+		if placement.CheckCapacity(destination, l.needed[m.To], placement.Tenant{Needs: &needs}).Exists() {
+			continue
+		}
+
+		l.account(needs, m.From, m.To)
+		admitted = append(admitted, m)
+	}
+
+	return admitted
+}
+
 // assign plans that services run on a cell.
 func (l *layout) assign(services []tenant, to wire.CellID) {
 	for _, t := range services {
