@@ -10,7 +10,7 @@ import (
 const lingerMax = time.Minute
 
 // linger implements helper.Process.Release. When all hosts shut down together, those without workloads finish first. Their
-// replicas must stay until the others have saved their data, and so must a relay. meshd decides what that applies to.
+// replicas must stay until the others have saved their data, and so must a relay. meshd decides which ones stay.
 func (d *Daemon) linger() {
 	d.process.Do(func() {
 		d.isStopping = true
@@ -37,7 +37,7 @@ func (d *Daemon) linger() {
 	slog.Warn("stopping although other hosts need this one to save their data", "roles", logged)
 }
 
-// neededRoles describes, for the log, what a shutdown waits for. Only meshd can end that wait.
+// neededRoles returns the roles of this host that delay its shutdown. Only meshd can end that wait.
 func (d *Daemon) neededRoles() (roles []string) {
 	if d.session == nil {
 		return nil
