@@ -177,6 +177,14 @@ func fullDisk(r *run) {
 	r.must(err)
 	r.must(os.Truncate(log, info.Size()))
 	r.must(os.Chtimes(log, info.ModTime(), info.ModTime())) // or meshd would report the file as damaged
+
+	// A release that is stored in a spare file frees the rest of that file, and the log would grow into that space.
+	spares, err := filepath.Glob(filepath.Join(full.Directory, "meshd/bodies.spare*"))
+	r.must(err)
+	for _, spare := range spares {
+		r.must(os.Remove(spare))
+	}
+
 	fill("meshd")
 
 	_, err = full.SignalProgram("meshd", unix.SIGCONT)
