@@ -208,20 +208,35 @@ func (s *Statement) supersedes(old *Statement) bool {
 		return s.extent().retires(s.Epoch, old)
 	}
 
-	writer := old.writer()
+	return s.covers(Seen{old.writer(), old.Revision})
+}
+
+// covers reports whether s replaces a revision of a writer.
+func (s *Statement) covers(old Seen) bool {
 	if old.Revision >= s.Revision {
 		return false
 	}
 
 	// A writer's later revision follows its earlier ones. Another writer's is replaced only if the signer of s has seen
 	// it.
-	if old.Revision <= s.Floor || writer == s.writer() {
+	if old.Revision <= s.Floor || old.Writer == s.writer() {
 		return true
 	}
 
 	return slices.ContainsFunc(s.Seen, func(seen Seen) bool {
-		return seen.Writer == writer && old.Revision <= seen.Revision
+		return seen.Writer == old.Writer && old.Revision <= seen.Revision
 	})
+}
+
+// Forgets reports whether s replaces old, but not everything that old has replaced. That happens if the cell through which
+// both were signed has lost old, because its state was restored from a backup.
+func (s *Statement) Forgets(old *Statement) bool {
+	if s.Epoch != old.Epoch || !s.supersedes(old) {
+		return false
+	}
+
+	isLeftOut := func(seen Seen) bool { return !s.covers(seen) }
+	return old.Floor > s.Floor || slices.ContainsFunc(old.Seen, isLeftOut)
 }
 
 // Supersede makes s replace heads and everything that they replaced. It raises Revision if necessary.

@@ -314,7 +314,29 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 		c.logAccepted(s)
 	}
 
+	if slices.ContainsFunc(replaced, s.Forgets) {
+		c.reconsider(s.Subject)
+	}
+
 	return true
+}
+
+// reconsider offers the trust store the stored statements about a subject again. A statement that only a forgotten one had
+// replaced is in effect on every cell that never saw the forgotten one, so it must take effect here too.
+func (c *Controller) reconsider(subject string) {
+	for _, slot := range slices.Sorted(maps.Keys(c.footprints)) {
+		if c.footprints[slot].subject != subject {
+			continue
+		}
+
+		r, found := c.host.Store().Get([]byte(schema.PrefixTrust + slot))
+		if !found {
+			continue
+		}
+		if s := c.statementIn(r); s != nil {
+			c.add(s, notFresh)
+		}
+	}
 }
 
 // logAccepted logs a statement that changes who may deploy.

@@ -2,6 +2,7 @@ package authority
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -328,5 +329,29 @@ func TestASignedReadPermitsNoOverwrite(t *testing.T) {
 	}
 	if a.MayRestore(3) || a.MayReadBackups(2) || a.SignedTransfer("shop-0", 2)+a.SignedTransfer("bank-0", 3) != "" {
 		t.Error("the signatures cover an overwrite, another reader or another volume")
+	}
+}
+
+// A cell that is restored from a backup has forgotten its own statements. Its next one takes their place in the store, and
+// replaces less than they did.
+func TestCellsAgreeWhetherOrNotTheySawAForgottenStatement(t *testing.T) {
+	witness, latecomer := newSignedCell(), newSignedCell()
+	through := func(cell trust.ID) func(*trust.Statement) {
+		return func(s *trust.Statement) { s.Cell = cell }
+	}
+
+	first := witness.sign("admin", web, "v1", through(2))
+	witness.receive(first)
+	forgotten := witness.sign("admin", web, "v2", through(3))
+	witness.receive(forgotten)
+
+	next := latecomer.sign("admin", web, "v3", through(3), func(s *trust.Statement) { s.Revision = forgotten.Revision + 1 })
+	witness.receive(next)
+	latecomer.receive(first, next)
+
+	for name, c := range map[string]*testCell{"the witness": witness, "the latecomer": latecomer} {
+		if got := c.authority.Registers()[web].Values(); fmt.Sprintf("%s", got) != "[v1 v3]" {
+			t.Errorf("%s has %q, want a conflict between v1 and v3", name, got)
+		}
 	}
 }

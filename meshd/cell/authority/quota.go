@@ -19,15 +19,16 @@ const (
 	bytesPerKey = 4096
 )
 
-// footprint is what one stored statement takes from its signer's quota.
+// footprint summarizes one stored statement.
 type footprint struct {
-	signer trust.Key
-	epoch  uint64
-	keys   int
+	subject string
+	signer  trust.Key
+	epoch   uint64
+	keys    int // taken from the signer's quota
 }
 
 func footprintOf(s *trust.Statement) footprint {
-	return footprint{s.Signer, s.Epoch, 1 + len(s.Value)/bytesPerKey}
+	return footprint{s.Subject, s.Signer, s.Epoch, 1 + len(s.Value)/bytesPerKey}
 }
 
 // checkSigner refuses a command of a disabled key.
