@@ -208,6 +208,7 @@ func (w *World) placedKey(one *wanted) error {
 	}
 
 	digest, right, other := spec.InstanceDigest(), 0, 0
+	isStranded := false // a right instance is on a machine that it would leave if it could
 	for _, n := range w.nodes {
 		ok, why := n.offers(spec)
 		mayStay := ok || why == "policy" // policy is checked only at start
@@ -216,14 +217,19 @@ func (w *World) placedKey(one *wanted) error {
 			case i.id.KeyHash != one.hash || i.state == reconcile.Exited:
 			case i.id.Digest == digest && i.state == reconcile.Ready && mayStay:
 				right++
+				isStranded = isStranded || !n.takesWork()
 			case works(i.runs.Image):
 				other++
 			}
 		}
 	}
 
+	// A stranded instance may be surplus, and serve only because a desired replica is broken and has no place for a successor.
 	replicas := int(spec.Replicas)
 	hasLeftovers := right == replicas && len(w.instancesOf(one.hash)) > replicas+one.completed
+	if w.exempt(hasLeftovers && isStranded, "EXEC-1, a stranded instance serves in place of a broken one") {
+		hasLeftovers = false
+	}
 	if right+other > replicas || hasLeftovers {
 		return fmt.Errorf("%s: %d of %d instances ready, %d others", one.key, right, replicas, other)
 	}

@@ -186,6 +186,7 @@ func TestSeedsThatHaveFailed(t *testing.T) {
 		202701032044: "a failover candidate leaves the cluster, and joins it again",
 		202701033277: "a rebalance wants the last place on a cell for two workloads",
 		202701045103: "a cell that was restored from a backup signs a workload that it had deleted",
+		202701045324: "a surplus instance on a drained cell serves, and the desired replica hangs",
 		202701031799: "a cell returns with the record of a lost instance while an update is stalled",
 	} {
 		if err := Small(seed).Run(nil).Failure; err != nil {
