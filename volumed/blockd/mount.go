@@ -354,14 +354,20 @@ func (v *volume) requestHolder() {
 	h.requested = time.Now()
 	// A host with a broken policy file still mounts the volumes that it knows, which clears the problem.
 	if refusal := v.daemon.mountRefusal(); refusal != nil {
-		h.problem = fmt.Errorf("cannot mount: %w", refusal)
+		h.problem = fmt.Errorf("%w: %w", errRefused, refusal)
+	} else if errors.Is(h.problem, errRefused) {
+		h.problem = nil // the mount may take long for another reason
 	}
+
 	if link := v.daemon.mountd.Load(); link != nil {
 		go func() { _ = link.conn.Send(holder.Order{Group: v.group}) }() // repeated until a holder connects
 	}
 }
 
-var errAborted = errors.New("the mount was aborted")
+var (
+	errRefused = errors.New("cannot mount") // mountd is absent, or has reported a problem
+	errAborted = errors.New("the mount was aborted")
+)
 
 // await repeats a request to the device until it no longer has to wait. The caller holds the mutex.
 func (m *mount) await(request func(*replica.Device) error) error {

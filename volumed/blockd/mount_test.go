@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -191,5 +192,21 @@ func TestOnlyAnUnfinishedHandoverDelaysAMount(t *testing.T) {
 		if asked := !v.mounts.requested.IsZero(); asked != mayMount {
 			t.Errorf("the leader of term %d asks for a holder after a handover in term %d: %t, want %t", term, triedIn, asked, mayMount)
 		}
+	}
+}
+
+// After a boot, blockd may ask for a holder before mountd has connected. On a full disk no mount follows to clear that problem.
+func TestMountdIsNotBlamedOnceItHasConnected(t *testing.T) {
+	v := &volume{daemon: &Daemon{}}
+	v.requestHolder()
+	if v.mounts.problem == nil {
+		t.Fatal("the volume has no problem without mountd")
+	}
+
+	v.daemon.mountd.Store(&mountdLink{conn: holder.Conn{UnixConn: &net.UnixConn{}}})
+	v.mounts.requested = time.Time{}
+	v.requestHolder()
+	if v.mounts.problem != nil {
+		t.Errorf("with mountd, the problem is %q", v.mounts.problem)
 	}
 }
