@@ -152,6 +152,9 @@ func (t triage) roomHint(cells ...wire.CellID) string {
 	if hint := t.protectedHint(); hint != "" {
 		return t.freeHint(cells...) + ". " + hint
 	}
+	if _, owner := t.owner(); !owner.GetStatus().GetServing() {
+		return t.freeHint(cells...) + ". You cannot delete files in a volume while it is not mounted, so look for other large files."
+	}
 	return t.freeHint(cells...) + ". Deleting files in a volume helps too. `colloid volumes df` shows the size of each volume."
 }
 

@@ -55,6 +55,22 @@ func TestAGrownClusterSuggestsSynchronousVolumes(t *testing.T) {
 	}
 }
 
+func TestOnlyAMountedVolumeIsAskedToDeleteFiles(t *testing.T) {
+	for _, isMounted := range []bool{true, false} {
+		c := newCell(t, 3)
+		c.settle(1)
+		owner := c.status(1, 1, 1, 2, 3)
+		owner.ShortCell, owner.Serving = 1, isMounted
+		c.c.HelperStatus(owner)
+		c.wait(time.Second)
+
+		hint := c.alarm(api.AlarmVolumeCannotGrow).Hint
+		if strings.Contains(hint, "Deleting files in a volume helps") != isMounted {
+			t.Errorf("mounted: %t, but the hint is %q", isMounted, hint)
+		}
+	}
+}
+
 func TestStatusSaysHowMuchToFreeOnEachHost(t *testing.T) {
 	c := newCell(t, 3)
 	c.settle(1)
