@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 )
@@ -47,7 +47,7 @@ func TakeOverHost(ctx context.Context, s *client.Session, name string, confirmed
 
 	problems = append(problems, promoteAll(sound)...)
 	if len(problems) > 0 {
-		return exit.Errorf(exit.NeedsOperator, "%s", strings.Join(problems, "\n"))
+		return failureOf(exit.NeedsOperator, problems)
 	}
 	return nil
 }
@@ -71,9 +71,18 @@ func TakeOverFromOriginal(ctx context.Context, s *client.Session, original strin
 		}
 	}
 	if problems := promoteAll(slices.DeleteFunc(waiting, isUnsound)); len(problems) > 0 {
-		return exit.Errorf(exit.Failed, "%s", strings.Join(problems, "\n"))
+		return failureOf(exit.Failed, problems)
 	}
 	return nil
+}
+
+// failureOf returns a failure with one message for each problem.
+func failureOf(code int, problems []string) error {
+	failure := &exit.Error{Code: code}
+	for _, problem := range problems {
+		failure.Lines = append(failure.Lines, output.Message(problem))
+	}
+	return failure
 }
 
 // promoteAll promotes the successors of some volumes at the same time. One volume's failure does not keep the others down.

@@ -274,6 +274,9 @@ func TestATakeoverSkipsReplicasThatAreNotSound(t *testing.T) {
 	if r.Exit != 3 || strings.Count(r.Errors, "was skipped") != 4 || strings.Count(r.Errors, "1970-01-01") != 4 {
 		t.Errorf("got %+v, want four skipped volumes with their backups", r)
 	}
+	if strings.Count(r.Errors, "colloid: volume ") != 4 {
+		t.Errorf("got %q, want a message of its own for each volume", r.Errors)
+	}
 
 	for _, state := range []api.VolumeState{api.VolumeFailover, api.VolumeDamaged} {
 		d.Status.Volumes[0].State = state
