@@ -215,6 +215,9 @@ compression. If a backup is incomplete or damaged, the list says what is missing
 			return err
 		}
 
+		if len(backups) == 0 {
+			defer u.suggestOtherHost(a)
+		}
 		for _, name := range arguments {
 			backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return TargetIn(b, name) == Target{} })
 		}
@@ -223,7 +226,7 @@ compression. If a backup is incomplete or damaged, the list says what is missing
 			return a.PrintJSON(backups)
 		}
 		if len(backups) == 0 {
-			defer a.Talk("colloid: found no backup in %s", u.Destination)
+			defer a.Talk("colloid: %s found no backup in %s", client.CellName(u.Status, u.Cell), u.Destination)
 		}
 
 		return printBackups(a, u.Status, backups)
@@ -231,6 +234,22 @@ compression. If a backup is incomplete or damaged, the list says what is missing
 
 	format.Register(command, []api.Backup{})
 	return command
+}
+
+// suggestOtherHost names a host that reports a backup, for a unit that has found none. One path can be a different
+// directory on each host.
+func (u *Unit) suggestOtherHost(a *client.App) {
+	for _, other := range u.Status.Backups {
+		if other.Cell == u.Cell || other.Last.IsZero() {
+			continue
+		}
+
+		host := client.CellName(u.Status, other.Cell)
+		a.Talk("warning: %s reports a backup that %s does not find\n"+
+			"  List it with `%s`. Then check that both hosts have the same destination.",
+			host, client.CellName(u.Status, u.Cell), cmdline.Format("colloid backups ls --cell %s", host))
+		return
+	}
 }
 
 func printBackups(a *client.App, status *api.Status, backups []api.Backup) error {

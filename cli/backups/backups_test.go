@@ -54,3 +54,16 @@ func FuzzFollowBackup(f *testing.F) {
 		}
 	})
 }
+
+func TestAnEmptyListNamesAHostThatHasABackup(t *testing.T) {
+	empty := api.BackupHost{Cell: "new"}
+	for last, want := range map[time.Time]bool{time.Now(): true, {}: false} {
+		u := &Unit{BackupHost: empty, Status: &api.Status{Backups: []api.BackupHost{empty, {Cell: "old", Last: last}}}}
+
+		var log strings.Builder
+		u.suggestOtherHost(&client.App{Environment: client.Environment{Errors: &log}})
+		if strings.Contains(log.String(), "--cell old") != want {
+			t.Errorf("with a backup at %v, printed %q", last, log.String())
+		}
+	}
+}
