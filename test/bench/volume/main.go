@@ -65,6 +65,8 @@ var parts = []part{
 	{name: "sync-local", run: (*bench).syncBesideLocal},
 	{name: "sync-hosts-1", run: (*bench).syncOnRentedHosts, configure: rentedHosts(1)},
 	{name: "sync-hosts-1-pgbench", run: (*bench).syncPgbenchOnOneHost, configure: oneRentedHost},
+	{name: "sync-fast-disk", run: (*bench).syncOnRentedHosts, configure: oneHostWithFastDisk},
+	{name: "sync-fast-disk-pgbench", run: (*bench).syncPgbenchOnOneHost, configure: oneHostWithFastDisk},
 	{name: "sync-hosts-2", run: (*bench).syncOnRentedHosts, configure: rentedHosts(2)},
 	{name: "sync-hosts-3", run: (*bench).syncOnRentedHosts, configure: rentedHosts(3)},
 	{name: "sync-link", run: (*bench).syncLink, configure: twoHostsWithFastDisks},

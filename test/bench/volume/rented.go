@@ -50,6 +50,8 @@ func oneRentedHost(options *cluster.Options) {
 	}
 }
 
+func oneHostWithFastDisk(options *cluster.Options) { options.Cells = 1 }
+
 func twoHostsWithFastDisks(options *cluster.Options) {
 	options.Cells = 2
 	options.Prepare = limitLinks
