@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/controller"
@@ -296,4 +297,39 @@ func FuzzAddressProof(f *testing.F) {
 			t.Errorf("proven: %t", isProven)
 		}
 	})
+}
+
+// joinedCell is a cell with a working bpfd, which an admin may not have admitted.
+type joinedCell struct {
+	*testCell
+	isAdmitted bool
+}
+
+type admissions struct {
+	controller.Authority
+	isLocalAdmitted bool
+}
+
+func (a admissions) Admitted(id wire.CellID) bool { return id != local || a.isLocalAdmitted }
+
+func (c joinedCell) Authority() controller.Authority {
+	return admissions{isLocalAdmitted: c.isAdmitted}
+}
+
+func (joinedCell) Helper(string) controller.HelperState {
+	return controller.HelperState{Connected: true}
+}
+
+func TestACellThatIsNotAdmittedBlamesNoFirewall(t *testing.T) {
+	for _, isAdmitted := range []bool{true, false} {
+		c := newCell()
+		c.Run(2 * handshakeGrace)
+		c.network.host = joinedCell{c, isAdmitted}
+
+		isRaised := false
+		c.network.peerAlarms(local, func(api.Alarm) { isRaised = true })
+		if isRaised != isAdmitted {
+			t.Errorf("admitted %v: the alarm about the tunnel is %v", isAdmitted, isRaised)
+		}
+	}
 }

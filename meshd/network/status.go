@@ -196,6 +196,7 @@ func (c *Controller) peerAlarms(self wire.CellID, raise func(api.Alarm)) {
 		case p == nil || !c.host.Helper("bpfd").Working():
 			// There is no handshake to judge: the cell is no peer, or bpfd's reports are stale.
 		case c.host.Self().Booting: // the peer is known only from the saved state, and may be off
+		case !c.host.Authority().Admitted(self): // the peer refuses the tunnel on purpose, and another alarm says why
 		case now.Sub(p.since) > handshakeGrace && (!p.hasHandshake || now.Sub(p.handshake) > handshakeMaxAge):
 			down = append(down, name)
 		}
