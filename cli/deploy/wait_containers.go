@@ -8,6 +8,8 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -96,6 +98,10 @@ func (w *waiter) checkCanRun(ctx context.Context, status *api.Status, now *api.W
 		return exit.Errorf(exit.NeedsOperator, "%s was stopped before it had started", client.NameOf(now.Key))
 	}
 
+	if err := w.checkImported(ctx, status, now.Key, spec); err != nil {
+		return err
+	}
+
 	suspects := []*api.WorkloadStatus{now}
 	for i, other := range status.Workloads {
 		isRequired := func(d workload.Dependency) bool { return !d.Optional && d.Name == client.NameOf(other.Key) }
@@ -108,6 +114,24 @@ func (w *waiter) checkCanRun(ctx context.Context, status *api.Status, now *api.W
 		w.progress[suspect.Key] = cmp.Or(w.progress[suspect.Key], new(progress))
 		if w.progress[suspect.Key].failed(suspect) || cannotLaunch(suspect) {
 			return w.failure(ctx, suspect, describeState(status, suspect))
+		}
+	}
+	return nil
+}
+
+// checkImported fails if a volume waits for an import, which the operator cannot begin until this command has returned.
+func (w *waiter) checkImported(ctx context.Context, status *api.Status, key string, spec *workload.Spec) error {
+	for _, v := range spec.Volumes {
+		if !v.OnlyImport {
+			continue
+		}
+
+		// A group that cannot be listed yet is asked again at the next poll.
+		group := spec.VolumeGroup(key, 0)
+		existing, err := volumes.Members(ctx, w.session, status, group)
+		if err == nil && !slices.Contains(existing, v.Name) {
+			return exit.Errorf(exit.NeedsOperator, "%s does not start until volume %s has data\n  Run `%s`.",
+				client.NameOf(key), v.Name, cmdline.Format("colloid volumes import %s FILE", group))
 		}
 	}
 	return nil
