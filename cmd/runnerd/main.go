@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"colloid.net/internal/helper"
 	"colloid.net/internal/version"
@@ -47,6 +48,11 @@ func main() {
 }
 
 func run(ctx context.Context, p *helper.Process, options runnerd.Options, operators, parent string) error {
+	if usesCgo() {
+		return fmt.Errorf("%w: runnerd was built with cgo, so it cannot start a container or a module. "+
+			"Build it with `make build`, or set CGO_ENABLED=0", helper.ErrMisconfigured)
+	}
+
 	shim.IsolateDescriptors()
 	useShim()
 	groups, err := cgroup.DetectIn(parent, os.Getpid())
@@ -70,6 +76,13 @@ func run(ctx context.Context, p *helper.Process, options runnerd.Options, operat
 	}
 
 	return supervisor.Serve(ctx)
+}
+
+// usesCgo reports whether the program is linked with C, as after a plain `go build` on a machine with a C compiler. Such
+// a program cannot drop privileges on all threads, and needs libraries that a sandbox lacks.
+func usesCgo() bool {
+	_, _, errno := syscall.AllThreadsSyscall(syscall.SYS_GETPID, 0, 0, 0)
+	return errno == syscall.ENOTSUP
 }
 
 // useShim selects the runnerd-shim binary next to this one, if installed. Otherwise runnerd re-executes itself.
