@@ -108,9 +108,9 @@ gate: ## run make test, the slower package tests and one end-to-end test of each
 	@COLLOID_SAMPLE=1 $(TIERS) gate $(PACKAGES)
 
 .PHONY: test-full
-test-full: ## run every test at its smallest size, or those that have yet to pass on this commit; SHUFFLE=on and GOSSIP_DELAY=1500ms uncover races
+test-full: ## run every test at its smallest size, or those that have yet to pass on this commit; SHARD=2/4 runs a part; SHUFFLE=on and GOSSIP_DELAY=1500ms uncover races
 	@$(INSTALL_ALL)
-	@COLLOID_TEST_GOSSIP_DELAY=$(GOSSIP_DELAY) GOFLAGS="$$GOFLAGS$(if $(SHUFFLE), -shuffle=$(SHUFFLE))" $(TIERS) full $(PACKAGES)
+	@COLLOID_TEST_GOSSIP_DELAY=$(GOSSIP_DELAY) GOFLAGS="$$GOFLAGS$(if $(SHUFFLE), -shuffle=$(SHUFFLE))" $(TIERS) -shard "$(SHARD)" full $(PACKAGES)
 
 .PHONY: test-docker
 test-docker: ## compare Compose projects on Docker and on Colloid; REWRITE=1 records Docker's output
@@ -224,8 +224,8 @@ clean: ## remove build output
 	rm -rf bin dist
 
 .PHONY: sim
-sim: ## run the fixed set of simulator seeds and shrink the first failure; SEED=1000000 runs new ones until interrupted
-	$(GO) run ./cmd/colloid-sim $(if $(SEED),-set long -seed $(SEED),-set ci)
+sim: ## run the fixed set of simulator seeds and shrink the first failure; SEED=1000000 runs new ones until interrupted, or COUNT of them
+	$(GO) run ./cmd/colloid-sim $(if $(SEED),-set long -seed $(SEED),-set ci) $(if $(COUNT),-count $(COUNT))
 
 .PHONY: mutants
 mutants: ## plant bugs one at a time, and fail unless a test catches each; ARGS=edge selects some by name

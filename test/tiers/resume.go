@@ -16,12 +16,22 @@ import (
 
 // resume runs the tests of a tier that have not yet passed on this commit. With uncommitted changes, it runs all.
 func (t toolchain) resume(tier string) (report.Result, error) {
-	commit := cleanCommit()
-	if commit == "" {
-		return t.testAllAtOnce(tier, tier, nil)
+	t, err := t.narrow()
+	if err != nil {
+		return report.Result{}, err
 	}
 
-	name := tier + "-" + commit + "-" + settingsDigest(os.Environ())
+	name := tier
+	if t.shard.count > 0 {
+		name = fmt.Sprintf("%s-%dof%d", tier, t.shard.number, t.shard.count)
+	}
+
+	commit := cleanCommit()
+	if commit == "" {
+		return t.testAllAtOnce(name, tier, nil)
+	}
+
+	name += "-" + commit + "-" + settingsDigest(os.Environ())
 	record, _ := os.ReadFile(t.recordPath(name)) // the first run has none
 	simulated, _ := os.ReadFile(t.recordPath(name + simulatorSuffix))
 	record = append(record, simulated...)
