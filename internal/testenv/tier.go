@@ -18,6 +18,9 @@ func IsSoak() bool { return os.Getenv("COLLOID_TIER") == "soak" }
 // IsFull reports whether the full tier or the soak is selected.
 func IsFull() bool { return os.Getenv("COLLOID_TIER") == "full" || IsSoak() }
 
+// IsGate reports whether the gate or a tier after it is selected.
+func IsGate() bool { return os.Getenv("COLLOID_TIER") == "gate" || IsFull() }
+
 // Seeds returns how many seeds a random test runs: one in the short tier, and otherwise n.
 func Seeds(n int) int {
 	if IsFull() {
@@ -54,7 +57,7 @@ func Full(t testing.TB) {
 // capability that it already has belongs in the full tier.
 func Gate(t testing.TB) {
 	t.Helper()
-	if os.Getenv("COLLOID_TIER") != "gate" && !IsFull() {
+	if !IsGate() {
 		t.Skip(SkipPrefix + "gate")
 	}
 }

@@ -39,7 +39,7 @@ const copyProject = `services:
 volumes: {uploads: {}}`
 
 // abandonScript kills a copy as soon as it has begun, as CI does when a job is cancelled.
-const abandonScript = `set +e; colloid apply -f copy.yaml -p branch-copy --data-from shop --build & ` +
+const abandonScript = `set +e; colloid up -d -f copy.yaml -p branch-copy --data-from shop --build & ` +
 	`until colloid status -o json | grep -q '"restoring"' || ! kill -0 $!; do sleep 0.1; done; kill -KILL $!`
 
 // badNeighbour lets the holder of a preview key misbehave, and then loses the cluster. The shop must keep its backups all the
@@ -84,7 +84,7 @@ func (y *year) misbehave(neighbour operator) {
 	y.prepare(neighbourImageScript)
 	for _, project := range slices.Sorted(maps.Keys(neighbourProjects)) {
 		y.write(project+".yaml", neighbourProjects[project])
-		y.operate(neighbour.runs(fmt.Sprintf("colloid apply -f %s.yaml -p %[1]s --build", project)))
+		y.operate(neighbour.runs(fmt.Sprintf("colloid up -d -f %s.yaml -p %[1]s --build", project)))
 		y.awaitText("colloid logs "+project+"-fill", "done")
 	}
 

@@ -161,7 +161,7 @@ func (y *year) preview() {
 	y.write("preview.yaml", project)
 
 	began := time.Now()
-	y.operate(pipeline.runs("colloid apply -f preview.yaml -p preview-1 --data-from shop --build --wait"))
+	y.operate(pipeline.runs("colloid up -f preview.yaml -p preview-1 --data-from shop --build --wait"))
 	for service, url := range storeURLs {
 		y.judge.Listed(service, y.list(moved.Replace(url)), began)
 	}

@@ -186,7 +186,7 @@ func (y *year) deploy(v shopVersion, flags ...string) {
 // deployVersion builds and applies a version of the shop.
 func (y *year) deployVersion(v shopVersion, flags ...string) error {
 	y.writeSources(v)
-	return y.changeVersion(v, "colloid apply -f compose.yaml --build --wait "+strings.Join(flags, " "))
+	return y.changeVersion(v, "colloid up --build --wait "+strings.Join(flags, " "))
 }
 
 func (y *year) writeSources(v shopVersion) {

@@ -26,6 +26,15 @@ var Appliance = slices.Clip(slices.Concat(core, []string{
 	"./cmd/backup",
 }))
 
+// Packages lists the packages of the binaries that the cells need.
+func (o Options) Packages() []string {
+	packages := slices.Clone(core)
+	for _, helper := range o.Helpers {
+		packages = append(packages, "./cmd/"+helper)
+	}
+	return packages
+}
+
 // copyProgram installs an executable where every user can run it. It prefers a hard link, because writing 100 MB per
 // cluster delays every fsync on the machine.
 func copyProgram(from, to string) error {

@@ -142,7 +142,7 @@ func (a *usedApplication) playEvents() {
 	}
 
 	update := func(variable string) func(*cluster.Host) {
-		return func(*cluster.Host) { a.shell(a.inProject("echo " + variable + "=2 >>.env; colloid apply --wait")) }
+		return func(*cluster.Host) { a.shell(a.inProject("echo " + variable + "=2 >>.env; colloid up --wait")) }
 	}
 	if len(a.services) == 0 {
 		a.during("update", a.settle(), update("RELEASE"))
@@ -180,7 +180,7 @@ func (a *usedApplication) install() {
 		a.shell(a.inProject("echo 'services: {db: {x-colloid: {avoid: web}}}' >compose.override.yaml"))
 	}
 
-	a.shell(a.inProject("colloid apply --wait"), "is synchronous")
+	a.shell(a.inProject("colloid up --wait"), "is synchronous")
 	a.check(a.call(a.hosts.All[0], "setup"))
 }
 

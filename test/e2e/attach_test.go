@@ -103,7 +103,6 @@ func (f *fixture) waitSeen(c *command, wanted string, times int) {
 // Following continues when a cell dies and its replica moves.
 func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	a := f.Cells[0]

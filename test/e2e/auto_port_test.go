@@ -68,8 +68,8 @@ func TestAutoPortIsUpdatedBehindARouteAVIPAndAServiceAddress(t *testing.T) {
 
 	hello := func(revision int) string {
 		const text = "spread hello { process %s; constraint number=1; port 8080:auto; env REVISION=%d\n" +
-			"ingress hello.test tls=none; vip %s:81 target=8080; %s }"
-		return fmt.Sprintf(text, g.Program("hello"), revision, vip, shortProbation)
+			"ingress hello.test tls=none; vip %s:81 target=8080 }"
+		return fmt.Sprintf(text, g.Program("hello"), revision, vip)
 	}
 	g.deploy(hello(0), g.idle("spread client", 0))
 	container, service := g.enter("spread.client", 0), g.service(front, "hello", 1)[0]

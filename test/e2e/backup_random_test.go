@@ -166,7 +166,7 @@ func (h *backupHistory) trim() {
 // resize grows the device. Without CAP_SYS_RESOURCE, the file system follows only at the next import, and further growth waits for that.
 func (h *backupHistory) resize() {
 	h.sizeMiB += 1 + h.random.IntN(9)
-	file := (&syncCounter{volumeFixture: h.volumeFixture}).file(fmt.Sprintf("volume data /data size=%dmb; update min_ready=1s", h.sizeMiB))
+	file := (&syncCounter{volumeFixture: h.volumeFixture}).file(fmt.Sprintf("volume data /data size=%dmb", h.sizeMiB))
 	h.colloid("apply", allowTemporary, "-f", file)
 	h.awaitStatus("the new size", func(s *api.Status) bool {
 		isRefused := slices.ContainsFunc(s.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, "CAP_SYS_RESOURCE") })

@@ -97,7 +97,7 @@ func (p team) setUpPhotos(bytes int64) {
 	const volume = "    volumes: [\"data:/data\"]\nvolumes: {data: {}}"
 	p.writeProject("shop", "shop", "    ports: [\"8080:80\"]\n"+volume)
 	p.writeProject("photos", "photos", volume)
-	p.shell(`colloid apply -f shop/compose.yaml --build --wait; colloid apply -f photos/compose.yaml --build --wait
+	p.shell(`colloid up -f shop/compose.yaml --build --wait; colloid up -f photos/compose.yaml --build --wait
 		colloid exec shop-web/0 -- busybox sh -c 'echo kept >/data/page'`)
 	p.patiently(fmt.Sprintf(`colloid exec photos-web/0 -- busybox sh -ec 'for n in $(busybox seq %d); do
 		busybox dd if=/dev/urandom of=/data/photo$n bs=1M count=64 conv=fsync; busybox md5sum /data/photo$n >>/data/sum; done'`, bytes>>26))

@@ -39,7 +39,7 @@ func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
 	destination := s.offSiteDestination()
 	s.formCluster(old)
 	s.serve(stackImages(t))
-	s.colloid(0, s.withFile("apply", 1)...)
+	s.colloid(0, s.withFile("up -d", 1)...)
 	s.startClient()
 	s.awaitAnswers(20)
 

@@ -163,7 +163,6 @@ func (f *backupFixture) expectServed(count int) {
 func TestRestoreReplacesNothingSilently(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	f := startBackups(t, 1)
 	f.backupFails("no host has a backup destination", "list")
@@ -190,7 +189,6 @@ func TestRestoreReplacesNothingSilently(t *testing.T) {
 func TestABrokenProjectSetsNoOtherBack(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	f := startBackups(t, 1)
 	f.deploy("volume data /data")
@@ -606,6 +604,7 @@ func TestRestoreRefusesABackupThatLacksAVolume(t *testing.T) {
 
 func TestRestoreNeedsASignature(t *testing.T) {
 	testenv.Full(t)
+	withoutSignatures(t, "the test introduces them, with keys of its own")
 	t.Parallel()
 	f := startBackups(t, 1)
 	signed := &trustFixture{&f.volumeFixture, t.TempDir()}

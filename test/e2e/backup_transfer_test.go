@@ -55,7 +55,6 @@ func (f *backupFixture) failRestore(restore *command, argument string) {
 
 func TestTheHostsFinishADownloadWithoutTheOperator(t *testing.T) {
 	testenv.Full(t)
-	signChanges(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
@@ -135,7 +134,6 @@ func startSlowRestore(t *testing.T) (*backupFixture, *command) {
 func TestARestoreResumesOnAnotherOwner(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
@@ -202,7 +200,6 @@ func TestAnAbortStopsTheDownloadAndNoWorkloadSeesItsData(t *testing.T) {
 
 func TestOneFileComesBackFromABackup(t *testing.T) {
 	testenv.Full(t)
-	signChanges(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return

@@ -13,7 +13,6 @@ import (
 // A script may use any cell for its next command, without waiting.
 func TestCommandsSeeWhatOtherCellsHaveDone(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	// Not parallel: it sets a variable for the daemons.
 	t.Setenv(launch.GossipDelayVariable, "1500ms")
 
@@ -43,7 +42,6 @@ func TestCommandsSeeWhatOtherCellsHaveDone(t *testing.T) {
 func TestApplyDuringAHiccupIsNotLost(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.NetworkNamespaces)
-	signChanges(t)
 	t.Parallel()
 
 	f := start(t, 3)
@@ -71,7 +69,6 @@ func TestApplyDuringAHiccupIsNotLost(t *testing.T) {
 // Requests wait for a helper that is starting, whichever cell it belongs to.
 func TestCommandsWaitForHelpers(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec *\n"})

@@ -72,7 +72,7 @@ func TestClusterNetworkRollingUpdateBehindNginx(t *testing.T) {
 
 	app := func(version string, replicas int) string {
 		n.registry.Push(t, "app:"+version, debimage.Nginx(t, "server { listen 8000; return 200 "+version+"; }"))
-		return fmt.Sprintf("spread app { image %s; replicas %d; health tcp 8000 interval=200ms; update min_ready=1s }",
+		return fmt.Sprintf("spread app { image %s; replicas %d; health tcp 8000 interval=200ms }",
 			n.in("app:"+version), replicas)
 	}
 

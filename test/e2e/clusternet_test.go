@@ -22,7 +22,6 @@ import (
 )
 
 func TestClusterNetworkServices(t *testing.T) {
-	signChanges(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
 	n.deploy(n.idle("stateful shop-db", 1, "network shop", "alias db"), n.idle("spread app", 0, "network shop default"),
@@ -340,7 +339,6 @@ func (n networked) recovers(event string, from box, address string) {
 
 func TestClusterNetworkThroughNAT(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	routers := []cluster.Router{
 		cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted, cluster.PortRestricted, cluster.Symmetric,

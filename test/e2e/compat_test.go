@@ -25,6 +25,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
@@ -90,6 +91,7 @@ type releasedCluster struct{ volumeFixture }
 
 // A cluster must continue from the disks of every release, with the same identities, workloads, secrets and data.
 func TestCompatibilityOfACluster(t *testing.T) {
+	testenv.Gate(t)
 	if runtime.GOARCH != "amd64" {
 		t.Skip("the recorded image is for amd64")
 	}

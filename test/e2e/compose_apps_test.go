@@ -53,7 +53,7 @@ func TestComposeEtcd(t *testing.T) {
 	f.n.reportOnFailure("quorum")
 	f.n.registry.Push(t, "etcd:3", debimage.Etcd(t))
 	f.write("quorum/compose.yaml", fmt.Sprintf(etcdProject, f.n.in("etcd:3")))
-	f.shell("colloid apply -f quorum/compose.yaml")
+	f.shell("colloid up -d -f quorum/compose.yaml")
 
 	for member := 1; member <= 3; member++ {
 		f.n.awaitState(fmt.Sprint("stateful.quorum-etcd", member), "ok")
@@ -103,7 +103,7 @@ func TestComposeWordPress(t *testing.T) {
 	f.n.registry.Push(t, "wordpress:6", debimage.WordPress(t))
 	f.write("blog/compose.yaml", fmt.Sprintf(wordpressProject, f.n.in("mariadb:10"), f.n.in("wordpress:6")))
 	f.write("blog/uploads/logo.txt", "uploaded on the laptop")
-	f.shell("colloid apply -f blog/compose.yaml", "blog-db is synchronous", "filling volume blog-uploads")
+	f.shell("colloid up -d -f blog/compose.yaml", "blog-db is synchronous", "filling volume blog-uploads")
 	f.n.awaitPage("/wp-admin/install.php", "", "WordPress")
 	form := url.Values{
 		"weblog_title": {"Pull any plug"}, "user_name": {"anna"}, "admin_email": {"anna@example.com"},

@@ -72,7 +72,7 @@ func TestComposeRestartsLikeDocker(t *testing.T) {
 	t.Parallel()
 	f := startThreeHosts(t)
 	f.write("compose.yaml", fmt.Sprintf(enduringProject, f.n.in("idle:1")))
-	f.shell("colloid apply --wait sick; colloid exec sick -- busybox touch /tmp/sick; colloid apply")
+	f.shell("colloid up --wait sick; colloid exec sick -- busybox touch /tmp/sick; colloid up -d")
 
 	// With a growing delay, the eighth run would begin four minutes after the seventh.
 	for run := 1; run <= 8; run++ {
@@ -110,7 +110,7 @@ func TestComposeFilesStayWithTheirService(t *testing.T) {
 
 	file := filepath.Join(t.TempDir(), "compose.yaml")
 	n.check(os.WriteFile(file, fmt.Appendf(nil, countingProject, n.in("volume@"+digest.String())), 0o644))
-	n.prints(0, `volumes: ["/owned"]`, "apply", "-f", file, "--wait")
+	n.prints(0, `volumes: ["/owned"]`, "up", "-f", file, "--wait")
 	n.run(n.Cells[0], 0, "restart", "shop", "--wait")
 	n.logs("shop-app", "starts 4")
 
@@ -130,7 +130,7 @@ func TestComposeFilesStayWithTheirService(t *testing.T) {
 	n.run(n.Cells[0], 0, "start", "shop", "--wait")
 	n.logs("shop-app", "starts 6")
 
-	n.run(n.Cells[0], 0, "apply", "-f", file, "--wait", "--set", "VERSION=2")
+	n.run(n.Cells[0], 0, "up", "-f", file, "--wait", "--set", "VERSION=2")
 	n.logs("shop-app", "starts 5")
 }
 
@@ -161,7 +161,7 @@ func TestComposeFilesAfterAPowerCutAndAFullDisk(t *testing.T) {
 
 	const count = "echo $(colloid exec app -- grep -c '' /tmp/starts /owned/starts)"
 	f.write("compose.yaml", fmt.Sprintf(countingProject, n.in("volume:1")))
-	f.shell("colloid apply --wait")
+	f.shell("colloid up --wait")
 	n.check(cell.PowerOff())
 	boot()
 	f.until(count, "/tmp/starts:2 /owned/starts:2")
@@ -196,11 +196,11 @@ func TestStartAndRestartRunAMigrationAgain(t *testing.T) {
 	f := remoteFixture{n.signedOperator(""), n}
 	f.write("compose.yaml", fmt.Sprintf(migratingProject, n.in("box:1")))
 
-	f.shell("! colloid apply --wait", "shop-migrate")
+	f.shell("! colloid up --wait", "shop-migrate")
 	f.shell("colloid exec db -- touch /www/schema; colloid stop shop --wait; colloid start shop --wait")
 	f.until("colloid logs once", "run 2")
 	f.shell("colloid restart shop --wait")
-	f.shell("colloid apply", "shop-migrate unchanged", "shop-web unchanged")
+	f.shell("colloid up -d", "shop-migrate unchanged", "shop-web unchanged")
 }
 
 func TestEditsKeepAServiceWithItsImageVolume(t *testing.T) {
@@ -215,16 +215,16 @@ func TestEditsKeepAServiceWithItsImageVolume(t *testing.T) {
 	}
 
 	write("")
-	n.run(n.Cells[0], 0, "apply", "-f", file, "--wait")
+	n.run(n.Cells[0], 0, "up", "-f", file, "--wait")
 	n.run(n.Cells[0], 0, "stop", "shop", "--wait")
 	n.run(n.Cells[0], 0, "start", "shop", "--wait")
 	n.logs("shop-app", "starts 4")
-	n.prints(0, "unchanged", "apply", "-f", file)
+	n.prints(0, "unchanged", "up", "-d", "-f", file)
 
 	write("volumes: [/other]")
-	n.fails(n.Cells[0], 2, "may move the service to another host", "apply", "-f", file)
+	n.fails(n.Cells[0], 2, "may move the service to another host", "up", "-d", "-f", file)
 	write("volumes: [/owned]")
-	n.fails(n.Cells[0], 2, "would not have the data", "apply", "-f", file)
+	n.fails(n.Cells[0], 2, "would not have the data", "up", "-d", "-f", file)
 }
 
 func TestLargeServiceFailsOver(t *testing.T) {
@@ -253,8 +253,8 @@ services:
 `, f.n.in("box:1"), &volumes, &ports))
 
 	const file = "/a-long-name-for-directory-227/file"
-	f.shell("colloid apply --wait; colloid exec app -- sh -c 'echo written >/www" + file + "'")
-	f.shell("VERSION=2 colloid apply --wait; colloid rollback shop --yes --wait")
+	f.shell("colloid up --wait; colloid exec app -- sh -c 'echo written >/www" + file + "'")
+	f.shell("VERSION=2 colloid up --wait; colloid rollback shop --yes --wait")
 
 	owner, err := cluster.WaitVolume(t.Context(), f.n.Cells, "shop-data-0", "ok")
 	f.check(err)

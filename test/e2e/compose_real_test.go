@@ -48,7 +48,7 @@ func useApplication(f remoteFixture, name string) {
 	}
 
 	for _, release := range []string{"1", "2"} {
-		output := f.shell("cd " + name + "; RELEASE=" + release + " colloid apply --wait")
+		output := f.shell("cd " + name + "; RELEASE=" + release + " colloid up --wait")
 		f.t.Logf("lines of warnings: %d", strings.Count(output, "warning:"))
 		if strings.Count(output, "warning:") > 3 {
 			f.t.Errorf("too many warnings for an ordinary project:\n%s", output)

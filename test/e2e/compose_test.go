@@ -33,15 +33,8 @@ func startThreeHosts(t *testing.T) remoteFixture {
 	watch(t, n.Cluster).Reset(3 * syncWatchdogPeriod)
 	l := newLaptop(t, n.Cluster)
 
-	operator := ""
-	if isSigned(t) { // the roster lists the operators
-		l.shell("install -D -m 600 " + filepath.Join(n.Directory, "operator.key") + " ~/.config/colloid/operator.key")
-	} else {
-		operator = l.shell("colloid trust operator keygen 2>/dev/null")
-	}
-
 	for i, cell := range n.Cells {
-		l.check(n.WritePolicy(i, n.basicPolicy(n.Cluster)+operator+"exec *\n"))
+		l.check(n.WritePolicy(i, n.basicPolicy(n.Cluster)+"exec *\n"))
 		l.startSSHD(cell, fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(n.Program("colloid")), cell.Socket()))
 	}
 
@@ -86,7 +79,6 @@ const dataProject = `services:
 func TestComposeDataDirectory(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	hosts := startThreeHosts(t)
 
@@ -101,12 +93,12 @@ func TestComposeDataDirectory(t *testing.T) {
 		f.write(kind+"/data/sub/note", "first")
 		f.shell("cd " + kind + "/data; ln -s sub/note link; chown 1234:5678 sub/note; chmod 640 sub/note")
 		f.write(kind+"/compose.yaml", fmt.Sprintf(dataProject, f.n.in("idle:1"), "", kind))
-		apply, app := "colloid apply -f "+kind+"/compose.yaml", kind+"-app"
+		up, app := "colloid up -d -f "+kind+"/compose.yaml", kind+"-app"
 
-		f.expect(1, "PATH=$PWD/lossy:$PATH "+apply, "./data is the volume "+kind+"-data", "filling volume", "Deploy again")
+		f.expect(1, "PATH=$PWD/lossy:$PATH "+up, "./data is the volume "+kind+"-data", "filling volume", "Deploy again")
 		f.until("colloid status "+app, "waiting for the data of volume "+kind+"-data")
 
-		f.shell(apply, "filling volume", app+" unchanged")
+		f.shell(up, "filling volume", app+" unchanged")
 		if log := f.until("colloid logs "+app, started); strings.Count(log, "started") != 1 {
 			t.Errorf("the service has started more than once:\n%s", log)
 		}
@@ -115,35 +107,35 @@ func TestComposeDataDirectory(t *testing.T) {
 
 		// Neither a changed directory nor a machine without it affects the volume or the revision.
 		f.write(kind+"/data/sub/note", "second")
-		f.shell(apply, "has changed since it filled volume", app+" unchanged")
-		f.shell("mv "+kind+"/data "+kind+"/away; "+apply+"; mv "+kind+"/away "+kind+"/data", app+" unchanged")
+		f.shell(up, "has changed since it filled volume", app+" unchanged")
+		f.shell("mv "+kind+"/data "+kind+"/away; "+up+"; mv "+kind+"/away "+kind+"/data", app+" unchanged")
 
 		// A second directory joins a group that has data.
 		f.shell("install -d -o 1000 -m 750 " + kind + "/more")
 		f.write(kind+"/compose.yaml", fmt.Sprintf(dataProject, f.n.in("idle:1"), `"./more:/more"`, kind))
-		f.shell(apply, "filling volume "+kind+"-more")
+		f.shell(up, "filling volume "+kind+"-more")
 		f.until("colloid exec "+app+" -- stat -c %u:%a /more", "1000:750")
 		f.shell("colloid exec " + app + " -- sh -c 'echo -n \" and added\" >/more/note'")
 
 		// A restore, here into another project, starts nothing before the data is in place.
 		f.shell("colloid volumes export " + app + " - | tar xC " + kind)
 		restored := kind + "2"
-		f.shell(apply+" --await-import -p "+restored, "does not start until volume")
+		f.shell(up+" --await-import -p "+restored, "does not start until volume")
 		f.until("colloid status "+restored+"-app", "waiting for the data of volume")
-		f.shell(apply+" -p "+restored, "is not filled from")
+		f.expect(3, up+" -p "+restored, "is not filled from", "does not start until volume")
 		f.shell(fmt.Sprintf("tar cC %s --transform s/^%[1]s/%s/ %[1]s-data %[1]s-more | colloid volumes import %[2]s-app -", kind, restored))
 		f.until("colloid exec "+restored+"-app cat /data/link /more/note", "written and added")
-		f.shell(apply+" -p "+restored, restored+"-app unchanged", "is NOT copied")
+		f.shell(up+" -p "+restored, restored+"-app unchanged", "is NOT copied")
 
 		// The group is named after ./data. A project that comes back without that mount still finds the other volume.
 		f.shell("colloid delete -f " + kind + "/compose.yaml; sed -i 's|\"./data:/data\",||' " + kind + "/compose.yaml")
 		f.until("colloid volumes | grep '^"+kind+"-data-0'", "unused")
 		if kind == "sync" { // it is not mounted, so only the operator knows what it holds
-			f.expect(2, apply, "x-colloid: {group: sync-data}")
+			f.expect(2, up, "x-colloid: {group: sync-data}")
 			f.shell("sed -i 's/replication: sync/group: sync-data/' sync/compose.yaml")
 		}
 
-		f.until(apply, app+" created")
+		f.until(up, app+" created")
 		f.until("colloid exec "+app+" -- sh -c 'test -e /data || cat /more/note'", "and added")
 	}
 
@@ -212,7 +204,7 @@ func TestComposeBehavesLikeDocker(t *testing.T) {
 		n.check(os.WriteFile(filepath.Join(directory, name), []byte(content), 0o644))
 	}
 
-	n.run(n.Cells[0], 0, "apply", "-f", filepath.Join(directory, "compose.yaml"))
+	n.run(n.Cells[0], 0, "up", "-d", "-f", filepath.Join(directory, "compose.yaml"))
 	n.reportOnFailure("shop")
 
 	// A service that exits with code 0 stays stopped, unless a shutdown made it exit.

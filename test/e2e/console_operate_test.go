@@ -77,7 +77,7 @@ configs: {key: {content: sealed-key}}
 
 	file := filepath.Join(c.t.TempDir(), "compose.yaml")
 	c.check(os.WriteFile(file, []byte(text), 0o600))
-	c.run(c.local, 0, "apply", "-f", file)
+	c.run(c.local, 0, "up", "-d", "-f", file)
 	c.inShop("test $MODE = " + mode)
 }
 

@@ -67,7 +67,6 @@ func hostileLayers(t *testing.T) map[string]struct {
 func TestHostileImagesAreRefused(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Security)
-	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	cell := c.Cells[0]

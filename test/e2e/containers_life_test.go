@@ -22,7 +22,6 @@ import (
 // Covers: F134.
 func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.published = true
@@ -165,7 +164,6 @@ spread crash {
 func TestDeniedImageMovesElsewhere(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Security)
-	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, func(registry string, cell int) string {
 		return []string{"containers none\n", "image_deny " + registry + "/web*\n", ""}[cell]

@@ -22,7 +22,6 @@ import (
 func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Security)
-	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)
@@ -33,7 +32,7 @@ func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 		t.Helper()
 		// The server must not write them to disk either.
 		c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 3, "env PLAIN visible", "secret PASSWORD from literal "+variable,
-			"file /etc/app/key from literal "+secrets[1]+" mode=0440", shortProbation,
+			"file /etc/app/key from literal "+secrets[1]+" mode=0440",
 			`args sh -c "(echo $PLAIN $PASSWORD; cat /etc/app/key) > /dev/shm/index.html; `+
 				`exec httpd -f -p 8080 -h /dev/shm"`))
 	}

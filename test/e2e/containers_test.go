@@ -136,15 +136,6 @@ func (c *containers) webFile(reference string, replicas int, lines ...string) st
 	return c.file(text)
 }
 
-func (c *containers) file(text string) string {
-	c.t.Helper()
-	path := filepath.Join(c.t.TempDir(), "web.colloid")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		c.t.Fatal(err)
-	}
-	return path
-}
-
 // in returns the reference of a repository in the test registry.
 func (c *containers) in(repository string) string { return c.registry.Host + "/" + repository }
 

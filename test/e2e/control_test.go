@@ -17,6 +17,7 @@ type controlFixture struct{ *trustFixture }
 
 func TestControlPlane(t *testing.T) {
 	testenv.Gate(t)
+	withoutSignatures(t, "the control plane introduces them, which must restart nothing")
 	t.Parallel()
 	cells := startWith(t, cluster.Options{Cells: 4, Named: true, Helpers: []string{"controld"}})
 	f := controlFixture{&trustFixture{&volumeFixture{fixture: cells}, t.TempDir()}}

@@ -196,7 +196,7 @@ func (s echoService) release(version int) {
 	for _, vip := range s.vips {
 		lines += fmt.Sprintf("vip %v to=edges\n", netip.AddrPortFrom(vip, 80))
 	}
-	s.deploy(s.idle("spread client", 0), fmt.Sprintf(`spread echo { image %s; constraint number!=0; update min_ready=1s; env VERSION %d
+	s.deploy(s.idle("spread client", 0), fmt.Sprintf(`spread echo { image %s; constraint number!=0; env VERSION %d
 		port 7007:7; port 7007:7/udp; ingress echo.test port=8080 tls=none; %s }`, s.in("echo:1"), version, lines))
 }
 

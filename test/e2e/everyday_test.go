@@ -24,7 +24,6 @@ func (n networked) prints(exit int, want string, arguments ...string) {
 }
 
 func TestComposeProjectsAndEverydayCommands(t *testing.T) {
-	signChanges(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2, Named: true}, nil)
 	cell, image, file := n.Cells[0], n.in("idle:1"), filepath.Join(t.TempDir(), "compose.yaml")
@@ -44,8 +43,8 @@ services:
 	n.prints(1, "not found", "get", "valid")
 	low := n.file(n.idle("spread low", 0, "port 80:80"))
 	n.prints(0, "colloid cluster policy add runnerd 'port_min 80'", "apply", "-f", low)
-	n.run(cell, 0, "apply", "-f", file, "-p", "red")
-	n.run(cell, 0, "apply", "-f", file, "-p", "blue")
+	n.run(cell, 0, "up", "-d", "-f", file, "-p", "red")
+	n.run(cell, 0, "up", "-d", "-f", file, "-p", "blue")
 
 	for _, project := range []string{"red", "blue"} {
 		for _, cell := range n.Cells {

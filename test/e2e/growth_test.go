@@ -96,7 +96,7 @@ func (d *deploying) round() {
 			d.version++
 			d.pushRelease(d.version, 1<<10)
 		}
-		blocks = append(blocks, fmt.Sprintf("spread w%d { image %s; update min_ready=1s }", i, d.in(fmt.Sprint("web:", d.version))))
+		blocks = append(blocks, fmt.Sprintf("spread w%d { image %s }", i, d.in(fmt.Sprint("web:", d.version))))
 	}
 
 	d.run(d.survivors[0], 0, "apply", "-f", d.file(strings.Join(blocks, "\n")))

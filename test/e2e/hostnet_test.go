@@ -189,7 +189,7 @@ func TestContainersResolveAsTheHostDoes(t *testing.T) {
 	compose := fmt.Sprintf(`{name: shop, services: {db: {image: %q, dns: %s, dns_search: lab.test,
 		extra_hosts: ["mail:192.0.2.3", "host.docker.internal:host-gateway"]}}}`, n.in("idle:1"), n.Operator())
 	n.check(os.WriteFile(directory+"/compose.yaml", []byte(compose), 0o600))
-	n.run(cell, 0, "apply", "--wait", "-f", directory+"/compose.yaml")
+	n.run(cell, 0, "up", "--wait", "-f", directory+"/compose.yaml")
 	var b box
 
 	n.await(cell, "the workload", func(s *api.Status) bool {

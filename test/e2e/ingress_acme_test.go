@@ -115,7 +115,6 @@ func (n networked) sharedSerial(host, previous string) (serial string) {
 
 func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	if _, err := exec.LookPath("knotd"); err != nil {
 		t.Skip("needs the Debian package knot")
@@ -199,7 +198,6 @@ func (n networked) reportsError(host, text string) {
 
 func TestRepeatedApplyOrdersTheCertificateAgain(t *testing.T) {
 	testenv.Full(t)
-	signChanges(t)
 	t.Parallel()
 	if _, err := exec.LookPath("knotd"); err != nil {
 		t.Skip("needs the Debian package knot")

@@ -60,7 +60,7 @@ func startJournalHosts(t *testing.T, hosts int) *journalSite {
 func (s *journalSite) definition(version int, start time.Duration) string {
 	return fmt.Sprintf(`stateful journal {
 		image %s; args %v; env VERSION %d; port 22; replication sync; failover_after 3s; volume data /data size=64mb
-		update min_ready=1s; ingress journal.test port=8080 tls=none hold=3m }`, s.in("journal:1"), start, version)
+		ingress journal.test port=8080 tls=none hold=3m }`, s.in("journal:1"), start, version)
 }
 
 func (s *journalSite) release(version int, start time.Duration) {

@@ -92,7 +92,7 @@ func (n networked) servesLocally(url string, addresses ...string) (ca string) {
 }
 
 func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
-	signChanges(t)
+	testenv.Gate(t)
 	t.Parallel()
 	g := gateways{networked: startNetworked(t, cluster.Options{Cells: 2, Helpers: []string{"gwd", "edged"}}, nil)}
 	first, second, vip := g.Cells[0], g.Cells[1], g.VIP(0).String()
@@ -172,7 +172,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		n.check(os.WriteFile(file, fmt.Appendf(nil, `{name: shop, services: {web: {image: %q, environment: {V: "%d"},
   deploy: {replicas: 3, update_config: {monitor: 2s}}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=1h,
   shop.test/impatient tls=local timeout=3s]}}}}`, n.in("hello:1"), version), 0o600))
-		n.run(edge, 0, "apply", "--wait", "-f", file)
+		n.run(edge, 0, "up", "--wait", "-f", file)
 		n.shows(edge, "network ingress", "3 routing\n", 2)
 	}
 

@@ -50,7 +50,7 @@ func (p pipeline) printedBy(call jsonCall) (document any) {
 func (p pipeline) checkJSON() {
 	for _, call := range []jsonCall{
 		{"status", ""}, {"status", "shop"}, {"ps", ""}, {"top", ""}, {"get", "shop-web"}, {"explain", "shop-web"},
-		{"releases", "shop"}, {"releases status", "shop-web"}, {"apply", "--dry-run -f repository/compose.yaml"}, {"events", "| tail -n 1"},
+		{"releases", "shop"}, {"releases status", "shop-web"}, {"up", "--dry-run -f repository/compose.yaml"}, {"events", "| tail -n 1"},
 		{"cells ls", ""}, {"images ls", ""}, {"volumes ls", ""}, {"volumes df", ""}, {"volumes history", "shop-web"},
 		{"network check", ""}, {"network ingress", ""}, {"network vips", ""}, {"trust show", ""}, {"trust operator show", ""},
 		{"cluster diff", ""}, {"cluster policy show", "edged"}, {"cluster rebalance", "--dry-run"}, {"cluster token create", ""},

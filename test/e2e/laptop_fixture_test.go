@@ -28,7 +28,7 @@ type laptop struct {
 	environment []string // added to every command
 }
 
-// newLaptop creates the keys and the configuration of ssh. It starts no sshd.
+// newLaptop creates the keys and the configuration of ssh, and takes the key of the cluster's admin. It starts no sshd.
 func newLaptop(t *testing.T, c *cluster.Cluster) *laptop {
 	t.Helper()
 	l := &laptop{t: t, cluster: c, home: filepath.Join(c.Directory, "laptop")}
@@ -51,6 +51,8 @@ func newLaptop(t *testing.T, c *cluster.Cluster) *laptop {
 	fmt.Fprintf(&config, "Host *\nBatchMode yes\nIdentitiesOnly yes\nKexAlgorithms curve25519-sha256\nUserKnownHostsFile %s\n",
 		l.path("known_hosts"))
 	l.write("ssh_config", config.String())
+
+	l.shell("install -D -m 600 " + filepath.Join(c.Directory, "operator.key") + " ~/.config/colloid/operator.key")
 	return l
 }
 

@@ -32,10 +32,9 @@ func startRemote(t *testing.T) remoteFixture {
 	needSSH(t)
 	n := startNetworked(t, cluster.Options{Cells: 2, Named: true}, nil)
 	l := newLaptop(t, n.Cluster)
-	operator := l.shell("colloid trust operator keygen 2>/dev/null")
 
 	for i, cell := range n.Cells {
-		l.check(n.WritePolicy(i, n.basicPolicy(n.Cluster)+operator+"exec *\n"))
+		l.check(n.WritePolicy(i, n.basicPolicy(n.Cluster)+"exec *\n"))
 		l.startSSHD(cell, fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(n.Program("colloid")), cell.Socket()))
 	}
 
@@ -135,7 +134,7 @@ func (f remoteFixture) console() {
 
 // deployKey uses a key that may run only the relay, as the guide recommends for CI.
 func (f remoteFixture) deployKey() {
-	f.shell("COLLOID_SSH=ci1,ci2 HOME=$PWD/new-home colloid apply -f compose.yaml", "shop-db unchanged")
+	f.shell("COLLOID_SSH=ci1,ci2 HOME=$PWD/new-home colloid up -d", "shop-db unchanged")
 	f.shell("ssh ci1 touch "+f.path("escaped")+" </dev/null; test ! -e escaped", "colloid-relay")
 }
 
@@ -176,7 +175,7 @@ services:
     deploy: {mode: global}
 `, f.n.in("idle:1")))
 
-	f.shell("colloid apply -f blog.yaml --wait; colloid logs blog", "web is up", "agent is up")
+	f.shell("colloid up -f blog.yaml --wait; colloid logs blog", "web is up", "agent is up")
 	f.expect(2, "colloid exec blog -- true", "blog-agent, blog-web")
 	f.forwardPort()
 
@@ -189,7 +188,7 @@ services:
 	}
 
 	f.shell("colloid start blog --wait; colloid ps blog; colloid get blog", "blog-web/1", "blog-agent/1", "replicas all")
-	f.shell("colloid apply -f blog.yaml", "blog-web unchanged", "blog-agent unchanged")
+	f.shell("colloid up -d -f blog.yaml", "blog-web unchanged", "blog-agent unchanged")
 	f.expect(2, "colloid delete blog", "is a project")
 	f.shell("colloid delete -p blog; colloid ps", "blog-web deleted", "blog-agent deleted", "shop-db/0")
 }
@@ -225,15 +224,13 @@ func TestRemoteSigning(t *testing.T) {
 	f := start(t, 1)
 	l := newLaptop(t, f.Cluster)
 	l.startSSHD(f.Cells[0], fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(f.Program("colloid")), f.Cells[0].Socket()))
-	root, err := f.InitTrust(t.Context())
-	l.check(err)
-	l.environment = []string{"COLLOID_OPERATOR_KEY=" + filepath.Join(f.Directory, "operator.key")}
+	root := f.root
 	l.shell("colloid context set prod host1; colloid apply -f " + f.config(1, ""))
 	l.shell("colloid stop hello; colloid start hello; colloid restart hello", "restarting")
 
 	// Only the release itself has the signature of a revision as old as the first.
 	for _, line := range []string{"env V 2", "env V 3"} {
-		l.shell("colloid apply --wait -f " + f.config(1, line+"; update min_ready=1s"))
+		l.shell("colloid apply --wait -f " + f.config(1, line))
 	}
 	l.shell("colloid rollback hello 1 --yes", "- env V 3", "hello updated")
 

@@ -120,7 +120,7 @@ func TestQueriesWithinAProject(t *testing.T) {
 			f.check(err)
 			f.check(tarball.WriteToFile(f.path("image.tar"), tag, debimage.PostgreSQL(t)))
 			f.write("compose.yaml", queriesProject)
-			f.shell("colloid images load image.tar; colloid apply --wait --timeout 10m")
+			f.shell("colloid images load image.tar; colloid up --wait --timeout 10m")
 
 			t.Logf("BENCH queries_%s_us %s", layout, f.shell("colloid exec shop-app -- sh -ec '"+bench+"'"))
 		})
@@ -141,7 +141,7 @@ func (s *distantShop) setUp() {
 	s.shell("colloid init root@host1 --packages v1")
 	s.shell("colloid cells add root@host2 root@host3")
 	s.shell("colloid images load image.tar") // the hosts reach no registry
-	s.t.Log(s.shell("colloid apply -f compose.yaml --wait --timeout 10m", "saved with fsync survives", "Each fsync waits"))
+	s.t.Log(s.shell("colloid up --wait --timeout 10m", "saved with fsync survives", "Each fsync waits"))
 
 	s.roots = x509.NewCertPool()
 	s.roots.AppendCertsFromPEM([]byte(s.shell("colloid network ingress ca")))

@@ -20,6 +20,7 @@ import (
 func TestAuditLedger(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Security)
+	withoutSignatures(t, "the ledger must record their introduction")
 	testenv.Admit(t, testenv.Heavy)
 	cells := startWith(t, cluster.Options{Cells: 1, Named: true, Helpers: []string{"controld", "consoled"}})
 	f, cell := &trustFixture{&volumeFixture{fixture: cells}, t.TempDir()}, cells.Cells[0]

@@ -80,7 +80,7 @@ func (f *fixture) noneFailed(load *cluster.Load) {
 func (f *fixture) file(text string) string {
 	f.t.Helper()
 	path := filepath.Join(f.t.TempDir(), "workload.colloid")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(shortenTimers(text)), 0o600); err != nil {
 		f.t.Fatal(err)
 	}
 	return path
@@ -115,16 +115,15 @@ func (f *fixture) awaitRollout(writer *cluster.Cell) (output string) {
 // Covers: F75.
 func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
-	f.run(first, 0, "apply", "-f", f.config(3, shortProbation))
+	f.run(first, 0, "apply", "-f", f.config(3, ""))
 	before := f.answers(first, 3)
 	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "50s")
 	digest := f.workload(first).Digest
 	load := f.strictLoad(f.Cells[1])
-	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2; "+shortProbation))
+	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2"))
 	f.awaitRollout(first)
 	f.noneFailed(load)
 
@@ -159,7 +158,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	f.run(first, 0, "apply", "-f", f.config(3, ""))
 	f.answers(first, 3)
 	load := f.strictLoad(f.Cells[1])
-	slow := fmt.Sprintf("spread hello {\n process %s\n args slow\n replicas 3\n port %d\n %s\n}\n", f.Program("misbehave"), f.port, shortProbation)
+	slow := fmt.Sprintf("spread hello {\n process %s\n args slow\n replicas 3\n port %d\n}\n", f.Program("misbehave"), f.port)
 	f.run(first, 0, "apply", "-f", f.file(slow)) // the default check: the port listens
 	f.awaitRollout(first)
 	f.noneFailed(load)
@@ -189,7 +188,6 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 // Covers: F75.
 func TestBadUpdateRollsBackByItself(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
@@ -475,6 +473,3 @@ func (f *fixture) capture(cell *cluster.Cell, texts ...[]byte) func() string {
 		return r.seen
 	}
 }
-
-// shortProbation speeds up a test that updates a workload, but is not about its probation.
-const shortProbation = "update min_ready=1s"

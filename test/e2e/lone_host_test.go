@@ -49,7 +49,7 @@ func startLoneHost(t *testing.T, hosts int) loneHost {
 	l.shell(fmt.Sprintf("colloid cluster policy add backup 'destination sftp:admin@%s:/home/admin/backups' 'password secret' "+
 		"'every 24h' 'ssh_key /etc/backup.key' 'ssh_host_key %s'", l.host(2).Address,
 		l.on(l.host(2), "cut -d' ' -f1,2 /etc/ssh/ssh_host_ed25519_key.pub")))
-	l.shell("colloid images load redis.tar; RELEASE=1 colloid apply -f compose.yaml --wait")
+	l.shell("colloid images load redis.tar; RELEASE=1 colloid up --wait")
 	return l
 }
 
@@ -100,7 +100,7 @@ func TestALoneHostKeepsItsSnapshotsOnAFullDisk(t *testing.T) {
 	const overwrite = "dd if=/dev/urandom of=table bs=1M count=100 conv=notrunc,fsync"
 	l.on(h, inData(overwrite+"; cksum table >sums"))
 	first := strings.Fields(l.shell("colloid volumes snapshot shop-data"))[0]
-	l.shell("RELEASE=2 colloid apply -f compose.yaml --wait")
+	l.shell("RELEASE=2 colloid up --wait")
 	l.on(h, inData("echo mistake >sums; sync sums"))
 
 	l.on(h, fillAsRoot)
@@ -151,7 +151,7 @@ func TestALoneHostBootsOnAFullDiskAndRecoversByItself(t *testing.T) {
 	l.awaitOn(h, inData("grep precious file"))
 	l.shell("colloid backups now")
 	l.awaitHealth(h)
-	l.shell("RELEASE=2 colloid apply -f compose.yaml --wait")
+	l.shell("RELEASE=2 colloid up --wait")
 	t.Log(l.on(h, "journalctl -q -b -o cat -u 'colloid*' | grep -i 'space' || true"))
 }
 
@@ -230,5 +230,5 @@ func TestANewServerTakesOverFromTheImageOfALoneHost(t *testing.T) {
 	t.Log(l.shell("echo y | " + advice))
 
 	l.getTodayBack(server, "restore shop --from")
-	l.shell("colloid cluster apply --yes; RELEASE=2 colloid apply -f compose.yaml --wait")
+	l.shell("colloid cluster apply --yes; RELEASE=2 colloid up --wait")
 }

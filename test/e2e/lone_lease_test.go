@@ -28,7 +28,7 @@ func TestALoneHostServesWhileBlockdIsStopped(t *testing.T) {
 	s.run(host, 0, "apply", "--wait", "-f", s.file(fmt.Sprintf(`stateful site {
 		image %s; args sh -c "cat /proc/self/timerslack_ns >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"; replication sync; volume data /data size=64mb
 		health exec sh -c "date >/data/check && sync /data/check && test ! -e /data/broken" interval=500ms timeout=2s
-		update min_ready=1s; ingress site.test port=8080 tls=none }`, s.in("idle:1"))))
+		ingress site.test port=8080 tls=none }`, s.in("idle:1"))))
 	isReady := func(status *api.Status) bool { return status.Workloads[0].Serving == 1 }
 	time.Sleep(untilLongLease)
 

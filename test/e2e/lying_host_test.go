@@ -95,13 +95,10 @@ func TestOperatorWorksThroughALyingHost(t *testing.T) {
 		l.startSSHD(f.Cells[i], fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(f.Program("colloid")), socket))
 	}
 
-	_, err = f.InitTrust(t.Context())
-	l.check(err)
-	l.environment = []string{"COLLOID_OPERATOR_KEY=" + filepath.Join(f.Directory, "operator.key")}
 	l.shell("colloid context set prod host1 host2 host3")
 
 	apply := func(version int) string {
-		line := fmt.Sprintf("env V %d; secret TOKEN from literal t%[1]d; update min_ready=1s", version)
+		line := fmt.Sprintf("env V %d; secret TOKEN from literal t%[1]d", version)
 		return l.shell("colloid apply --wait -f " + f.config(1, line))
 	}
 	if output := apply(1) + apply(1); strings.Contains(output, "warning") || !strings.Contains(output, "hello unchanged") {

@@ -47,7 +47,7 @@ func startMaintained(t *testing.T, hosts int) maintained {
 
 	m.shell("colloid init root@host1 --packages v1")
 	m.shell("colloid cells add root@host2 root@host3")
-	m.shell("colloid images load redis.tar; colloid apply -f compose.yaml --wait")
+	m.shell("colloid images load redis.tar; colloid up --wait")
 	m.shell("colloid exec shop-redis -- redis-cli set order first", "OK")
 	return m
 }
@@ -143,7 +143,7 @@ func TestCellsReboot(t *testing.T) {
 volumes:
   data:
 `)
-	m.shell("colloid apply -f pinned/compose.yaml --wait; colloid cells drain host3")
+	m.shell("colloid up -f pinned/compose.yaml --wait; colloid cells drain host3")
 	m.awaitOnAll(`test "$(colloid volumes | grep -c ' sync  *ok ')" = 2`)
 	m.expect(1, "colloid cells reboot", "while root@host1 reboots, pinned-radio is down", "root@host3: drain, reboot, leave it drained")
 

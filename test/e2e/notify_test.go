@@ -22,7 +22,6 @@ import (
 // The simulator checks the time limit, and that each notification is sent once, for every choice of the victim.
 func TestWebhookHearsOfADeadCellAndEventsSurviveIt(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	var mutex sync.Mutex
 	var received []api.Notification

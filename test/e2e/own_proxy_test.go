@@ -83,7 +83,6 @@ func TestOwnProxySeesOutsiders(t *testing.T) {
 
 func TestTunnelIsTrustedByItsName(t *testing.T) {
 	testenv.Full(t)
-	signChanges(t)
 	t.Parallel()
 	policies := map[string]string{"edged": edgePolicy + "trusted_proxies workload=tunnel\n"}
 	n := startNetworked(t, cluster.Options{Cells: 1, Helpers: []string{"edged"}, HelperPolicies: policies, PolicyLines: "exec spread.*"}, nil)
@@ -109,7 +108,6 @@ func TestTunnelIsTrustedByItsName(t *testing.T) {
 
 func TestGuardOutlastsAFailedUpdate(t *testing.T) {
 	testenv.Full(t)
-	signChanges(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 1, Helpers: []string{"edged"}, HelperPolicies: map[string]string{"edged": edgePolicy}}, nil)
 	cell := n.Cells[0]
@@ -170,9 +168,9 @@ func TestOwnProxySurvivesAPowerCut(t *testing.T) {
 		echo 'services: {caddy: {volumes: ["./ca.pem:/ca.pem:ro"]}, web: {x-colloid: {ingress: routed.test tls=local}}}' >compose.override.yaml`,
 		filepath.Join(f.cluster.Directory, "ca", "cert"), ca))
 
-	refusal := f.shell("cd site; ! colloid apply --wait", "colloid cluster policy add")
+	refusal := f.shell("cd site; ! colloid up --wait", "colloid cluster policy add")
 	f.shell(policyAdvice.FindString(refusal) + " --yes")
-	t.Log(refusal, f.shell("cd site; colloid apply --wait"))
+	t.Log(refusal, f.shell("cd site; colloid up --wait"))
 
 	var serial string
 	f.wait("Caddy's certificate", func(context.Context) (err error) {

@@ -43,7 +43,7 @@ const packagedShopURL = "http://10.77.77.101:8080"
 
 // failOverShop applies a Compose file, and cuts the power of the host that has its data.
 func (p *packaged) failOverShop() {
-	p.awaitOn(p.host(3), "cat >compose.yaml <<'EOF'\n"+packagedShop+"\nEOF\ncolloid apply -f compose.yaml --wait")
+	p.awaitOn(p.host(3), "cat >compose.yaml <<'EOF'\n"+packagedShop+"\nEOF\ncolloid up --wait")
 	owner := p.hostRunning("httpd")
 	p.on(owner, "cd /var/lib/colloid/volumed/groups/shop*/live/*; echo order-17 >index.html")
 	p.awaitOnAll("grep -rq order-17 /var/lib/colloid/volumed/groups/shop*/chunks; colloid volumes | grep '^shop.* ok .*quorum'")
@@ -92,7 +92,7 @@ func (p *packaged) deployLedger() {
 		return nil
 	})
 
-	p.on(p.host(1), "cat >books.yaml <<'EOF'\n"+packagedLedger+"\nEOF\ncolloid apply -f books.yaml")
+	p.on(p.host(1), "cat >books.yaml <<'EOF'\n"+packagedLedger+"\nEOF\ncolloid up -d -f books.yaml")
 	p.ledgerOwner(p.hosts.All)
 	p.awaitHealthy()
 }

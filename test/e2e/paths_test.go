@@ -78,10 +78,10 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	f.write("compose.yaml", mediaProject)
 	f.shell(`cp "$(command -v busybox)" app`)
 
-	f.expect(2, "colloid apply --build --wait", "x-colloid: {replicate: [/mnt/nas, /opt/appdata, /srv/scans]}", "SYS_ADMIN is dropped")
+	f.expect(2, "colloid up --build --wait", "x-colloid: {replicate: [/mnt/nas, /opt/appdata, /srv/scans]}", "SYS_ADMIN is dropped")
 	f.write("compose.yaml", mediaProject+"x-colloid: {replicate: [/opt/appdata], share: [/mnt/nas], host: {host2: [/srv/scans]}}\n")
 
-	advice := f.expect(2, "colloid apply --build --wait", "--import-from HOST", "map all users to one", "keep databases off", "chown on the host")
+	advice := f.expect(2, "colloid up --build --wait", "--import-from HOST", "map all users to one", "keep databases off", "chown on the host")
 	commands := regexp.MustCompile(`(?m)^ +colloid cluster policy add .*`).FindAllString(advice, -1)
 	if len(commands) != 1 {
 		t.Fatalf("want one command, got:\n%s", advice)
@@ -90,18 +90,18 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	f.on(f.host(1), "! grep scans /etc/colloid/runnerd.policy")
 	f.on(f.host(2), "test $(stat -c %u /srv/scans/in) = 0; chown -hR --from=0 65534 /srv/scans/in; chown -hR --from=:0 :65534 /srv/scans/in")
 
-	f.expect(2, "colloid apply --build --import-from host2", "/opt/appdata/tv does not exist on host2")
+	f.expect(2, "colloid up -d --build --import-from host2", "/opt/appdata/tv does not exist on host2")
 
 	f.on(f.host(2), "mkdir -p /opt/appdata/tv; mount --bind /var/lib/colloid/meshd /opt/appdata/tv; mount --bind /etc/colloid /srv/scans/in")
-	f.expect(2, "colloid apply --build --import-from host2", "/opt/appdata/tv would expose Colloid's", "/srv/scans/in would expose Colloid's")
+	f.expect(2, "colloid up -d --build --import-from host2", "/opt/appdata/tv would expose Colloid's", "/srv/scans/in would expose Colloid's")
 	f.on(f.host(2), "umount /opt/appdata/tv /srv/scans/in")
 
 	before := provisioning{f}.sentBytes()
-	t.Log(advice, f.shell("colloid apply --build --import-from host3 --wait", "is synchronous", "imported /opt/appdata/tv"))
+	t.Log(advice, f.shell("colloid up --build --import-from host3 --wait", "is synchronous", "imported /opt/appdata/tv"))
 	if sent := (provisioning{f}).sentBytes() - before; sent > 10_000_000 {
 		t.Errorf("the laptop has sent %d bytes", sent)
 	}
-	f.shell("colloid apply", "media-tv unchanged")
+	f.shell("colloid up -d", "media-tv unchanged")
 	f.same("the source", f.on(f.host(3), "ls /opt/appdata/tv | xargs"), "cache settings")
 	f.on(f.host(2), "test $(stat -c %u /srv/scans/in) = 1000")
 
@@ -125,7 +125,7 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	f.awaitOn(f.host(1), "colloid cells | grep -w dead")
 	f.shell("colloid cells replace host2 root@host2 --yes")
 	f.awaitOn(f.host(2), "colloid status | grep 'has been reinstalled'")
-	f.shell("colloid apply", "media-scanner unchanged", "the service waits")
+	f.shell("colloid up -d", "media-scanner unchanged", "the service waits")
 	f.on(f.host(2), "test ! -e /srv/scans && install -d -o 65534 -g 65534 /srv/scans/in /srv/scans/out")
 	f.awaitOn(f.host(2), "test $(stat -c %u /srv/scans/in) = 1000")
 }

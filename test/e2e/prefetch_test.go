@@ -122,7 +122,7 @@ func TestAnUpdateThatCannotBeFetchedFailsNoRequest(t *testing.T) {
 	c.updateWaits("has no " + strings.TrimPrefix(torn, "web@")[:19])
 	same(t, "copies while the update waits", before, pids(c.serve(3, "one")))
 	c.registry.Wrap(nil)
-	c.run(first, 0, "apply", "-f", c.webFile(c.in("web:3"), 3, shortProbation))
+	c.run(first, 0, "apply", "-f", c.webFile(c.in("web:3"), 3))
 	c.serve(3, "three")
 	load.stop(t, "update")
 	if load.answers["two"] > 0 || load.answers["one"] == 0 || load.answers["three"] == 0 {

@@ -45,7 +45,6 @@ func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, 
 // After an address change, all cells list the new address, new instances get it, and no NAT is reported.
 // Covers: F158.
 func TestHostAddressChange(t *testing.T) {
-	signChanges(t)
 	t.Parallel()
 	testenv.Needs(t, testenv.Containers)
 	for _, version6 := range []bool{false, true} {
@@ -140,7 +139,7 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 		t.Fatal(n, err)
 	}
 
-	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, "env GENERATION 2; "+shortProbation))
+	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, "env GENERATION 2"))
 	id := f.id(cell)
 	f.present(cell, "the alarm", 40*time.Second, func(s *api.Status) error {
 		if !s.NeedsHuman || s.Cell.Helpers[0].SilentSeconds < 15 || !slices.ContainsFunc(s.Alarms, func(a api.Alarm) bool {

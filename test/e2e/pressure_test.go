@@ -211,7 +211,7 @@ func TestUnusedImagesMakeRoomForReleases(t *testing.T) {
 
 	for version := range 6 {
 		n.pushRelease(version, 8<<20)
-		n.deploy(fmt.Sprintf("spread web { image %s; update min_ready=1s }", n.in(fmt.Sprint("web:", version))))
+		n.deploy(fmt.Sprintf("spread web { image %s }", n.in(fmt.Sprint("web:", version))))
 		n.await(n.Cells[0], fmt.Sprint("release ", version), func(s *api.Status) bool {
 			w, _ := workloadOf(s, "spread.web")
 			return w.Ready == 1 && w.Good
@@ -246,7 +246,7 @@ func TestEarlierPushedImagesMakeRoomForReleases(t *testing.T) {
 			imagetest.File{Name: "noise", Content: string(noise)}))
 
 		n.run(n.Cells[1], 0, "image", "load", archive)
-		file := n.file("spread web { image " + name + "; replicas all; stop_grace 1s; update min_ready=1s }")
+		file := n.file("spread web { image " + name + "; replicas all; stop_grace 1s }")
 		n.run(n.Cells[1], 0, "apply", "--wait", "-f", file)
 		n.await(n.Cells[1], fmt.Sprint("release ", version), func(s *api.Status) bool {
 			w, _ := workloadOf(s, "spread.web")

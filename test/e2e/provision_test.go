@@ -100,10 +100,10 @@ services:
 
 	p.write("app/www/index.html", "first\n")
 	p.shell(`cp "$(command -v busybox)" app; head -c 5000000 /dev/urandom >app/base`)
-	p.expect(1, "colloid apply -f compose.yaml", "add --build")
-	p.shell("colloid apply -f compose.yaml --build --wait; colloid exec site-web/0 -- busybox true", "sending 3 of 3 layers")
+	p.expect(1, "colloid apply", "add --build") // unlike up, apply builds nothing by itself
+	p.shell("colloid up --build --wait; colloid exec site-web/0 -- busybox true", "sending 3 of 3 layers")
 	p.awaitPage(0, "first")
-	p.shell("colloid apply -f compose.yaml --build", "sending 0 of 3 layers", "site-web unchanged")
+	p.shell("colloid up -d --build", "sending 0 of 3 layers", "site-web unchanged")
 
 	// The last layer is now 1 MB of incompressible data.
 	p.write("app/www/index.html", "hello\n")
@@ -116,7 +116,7 @@ services:
 		p.t.Error("that is more than 2 MB")
 	}
 
-	p.shell("colloid apply -f compose.yaml --pull --wait", "site-web updated")
+	p.shell("colloid up --pull always --wait", "site-web updated")
 	p.awaitPage(0, "hello")
 }
 
@@ -134,7 +134,7 @@ func (p provisioning) deployWithoutFirstHost() {
 	p.shell("colloid context set default root@host1 root@host2 admin@host3") // forgets which host answered last
 	p.check(p.host(1).PowerOff())
 	p.write("app/www/index.html", "last\n")
-	p.shell("colloid apply -f compose.yaml --build --wait", "warning: root@host1: ", "site-web updated")
+	p.shell("colloid up --build --wait", "warning: root@host1: ", "site-web updated")
 	p.awaitPage(1, "last")
 	p.expect(1, "colloid cluster policy rm runnerd exec", "root@host2: wrote", "root@host1: log in", "cluster apply")
 	p.shell("! grep 'exec [*]' colloid.cluster")

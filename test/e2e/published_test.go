@@ -63,7 +63,6 @@ func (n networked) allRefuse(after string, client origin, points []entryPoint) {
 // The rules of D31 that TestEntryPointsBehaveAlike does not cover. Cell 2 runs no container.
 func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Public: true}, nil)
 	first, second, empty := n.Cells[0], n.Cells[1], n.Cells[2]

@@ -42,8 +42,6 @@ func startSite(t *testing.T, cells int, helpers ...string) site {
 		s.check(s.WriteHelperPolicy(cell, "edged", edgePolicy))
 	}
 
-	_, err := s.InitTrust(t.Context())
-	s.check(err)
 	s.as("ci", s.Cells[0], 0, "", "trust", "operator", "keygen")
 	key, err := s.command("ci", s.Cells[0], "trust", "operator", "show").Output()
 	s.check(err)
@@ -312,7 +310,7 @@ func TestBuiltProjectOutlivesItsHostsAndItsSource(t *testing.T) {
 	}
 	s.check(shellIn(source, "git init -q; git add .; git -c user.name=a -c user.email=a@example.org commit -qm first"))
 
-	s.as("ci", s.Cells[0], 0, "", "apply", "--build", "--wait", "-f", filepath.Join(source, "compose.yaml"))
+	s.as("ci", s.Cells[0], 0, "", "up", "--build", "--wait", "-f", filepath.Join(source, "compose.yaml"))
 	s.serves("built")
 	s.as("ci", s.Cells[0], 0, " ci +[0-9a-f]{7} +- +current, good", "releases", "shop")
 	s.check(os.RemoveAll(source))

@@ -36,7 +36,7 @@ func (n networked) deploySite(line string, replicas int) *cluster.Cell {
 	n.t.Helper()
 	file := filepath.Join(n.t.TempDir(), "compose.yaml")
 	n.check(os.WriteFile(file, fmt.Appendf(nil, siteProject, n.in("idle:1"), line), 0o644))
-	n.run(n.Cells[0], 0, "apply", "-f", file)
+	n.run(n.Cells[0], 0, "up", "-d", "-f", file)
 
 	key := "spread.site-web"
 	if strings.HasPrefix(line, "volumes") {
@@ -58,7 +58,7 @@ func TestDrainFinishesWithAReplicaOnEveryHost(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{}, nil)
-	n.deploy(fmt.Sprintf("spread native { image %s; replicas 3; port 8081:80; health none; stop_grace 1s; update min_ready=1s }", n.in("idle:1")))
+	n.deploy(fmt.Sprintf("spread native { image %s; replicas 3; port 8081:80; health none; stop_grace 1s }", n.in("idle:1")))
 	n.deploySite("deploy: {replicas: 3}", 3)
 	n.awaitReadyCount("spread.native", 3)
 
@@ -74,7 +74,6 @@ func TestDrainFinishesWithAReplicaOnEveryHost(t *testing.T) {
 func TestDrainMovesAContainerWithItsVolume(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	options := cluster.Options{}
 	options.AllowSyncVolumes()

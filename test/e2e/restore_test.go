@@ -261,7 +261,6 @@ func (f shopFixture) expectNoMixture(restored int) (stop func()) {
 func TestProjectGoesBackWithItsData(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
@@ -355,7 +354,6 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 func TestRestoreSurvivesAFailureAtEachStep(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
@@ -502,7 +500,6 @@ func (f shopFixture) containerFile(project, settings string) string {
 func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Security)
-	signChanges(t)
 	needSSH(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {

@@ -67,6 +67,7 @@ func TestRevokeUnderLoad(t *testing.T) {
 
 	token := strings.TrimSpace(n.run(db.cell, 0, "cluster", "token", "create", "--ttl", "1h"))
 	n.restartWith(stolen, "connect", db.cell.Endpoint()+"#"+token)
+	n.admit(stolen, db.cell)
 	n.service(app.cell, "cache", 1)
 }
 

@@ -57,13 +57,13 @@ func TestSingleSignOnInBrowser(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "compose.yaml")
 	for _, mistake := range []string{"sos:4180", "sso:4181"} {
 		n.check(os.WriteFile(file, []byte(strings.Replace(project, "sso:4180", mistake, 1)), 0o600))
-		if _, err := cell.Command(t.Context(), "apply", "-f", file); !strings.Contains(fmt.Sprint(err), "forward_auth names") {
+		if _, err := cell.Command(t.Context(), "up", "-d", "-f", file); !strings.Contains(fmt.Sprint(err), "forward_auth names") {
 			t.Errorf("%s: got %v", mistake, err)
 		}
 	}
 
 	n.check(os.WriteFile(file, []byte(project), 0o600))
-	n.run(cell, 0, "apply", "--wait", "-f", file)
+	n.run(cell, 0, "up", "--wait", "-f", file)
 
 	// Connections alternate between the edges, of which one is on another host than the services.
 	edges := n.relayTo(n.Addresses("443")...)

@@ -36,7 +36,7 @@ func startSmallShop(t *testing.T, machines int, hosts, standing string) *smallSh
 	s.write("compose.yaml", layoutProject)
 
 	s.show("colloid init --packages v1 "+hosts, standing)
-	s.show("colloid images load image.tar; colloid apply --wait --timeout 10m", "is synchronous")
+	s.show("colloid images load image.tar; colloid up --wait --timeout 10m", "is synchronous")
 	s.roots = x509.NewCertPool()
 	s.roots.AppendCertsFromPEM([]byte(s.shell("colloid network ingress ca")))
 	s.eventually("colloid exec shop-db -- psql -h localhost -c 'CREATE TABLE orders (id int)'", "CREATE TABLE")
@@ -192,13 +192,13 @@ func TestEitherOfTwoHostsDoesEverythingAlone(t *testing.T) {
 	s.setUpBackups()
 	owner, spare := s.pair()
 	s.write("notes.yaml", notesProject)
-	s.shell("colloid cells drain " + spare.Name + "; colloid apply -f notes.yaml --wait; colloid cells uncordon " + spare.Name)
+	s.shell("colloid cells drain " + spare.Name + "; colloid up -f notes.yaml --wait; colloid cells uncordon " + spare.Name)
 
 	works := func(survivor *cluster.Host) {
 		t.Helper()
 		s.orderThrough(survivor)
 		s.write("compose.yaml", strings.Replace(layoutProject, "  db:\n", fmt.Sprintf("  db:\n    environment: [N=%d]\n", s.confirmed.Load()), 1))
-		s.show("colloid apply --wait", "shop-db updated")
+		s.show("colloid up --wait", "shop-db updated")
 		s.show("colloid rollback shop --with-data --yes --wait", "restored")
 		s.orderThrough(survivor)
 		s.show("colloid volumes snapshot shop-db", "committed")
@@ -223,7 +223,7 @@ func TestEitherOfTwoHostsDoesEverythingAlone(t *testing.T) {
 	})
 
 	s.step("a new volume waits", func() {
-		s.show("colloid apply -f notes.yaml -p later", "waits until "+spare.Name+" returns or is removed")
+		s.show("colloid up -d -f notes.yaml -p later", "waits until "+spare.Name+" returns or is removed")
 		s.check(spare.PowerOn(t.Context()))
 		s.eventually("colloid volumes | grep -c ' sync  *ok '", "3")
 	})

@@ -36,18 +36,18 @@ func TestStack(t *testing.T) {
 	}
 
 	s := startStack(t)
-	if output := s.colloid(0, s.withFile("apply", 1, "--wait")...); !strings.Contains(output, "stack-db is synchronous") {
-		t.Fatal("apply did not choose a synchronous volume")
+	if output := s.colloid(0, s.withFile("up -d", 1, "--wait")...); !strings.Contains(output, "stack-db is synchronous") {
+		t.Fatal("up did not choose a synchronous volume")
 	}
 
 	s.colloid(0, "ps")
 	s.startClient()
 	s.recovered("deployment", 1, false)
 
-	s.colloid(0, s.withFile("apply", 2, "--wait")...)
+	s.colloid(0, s.withFile("up -d", 2, "--wait")...)
 	s.recovered("update", 2, false)
 
-	s.colloid(3, s.withFile("apply", 2, "--wait", "--set", "DATABASE=typo")...)
+	s.colloid(3, s.withFile("up -d", 2, "--wait", "--set", "DATABASE=typo")...)
 	s.eventually("the log of the failed version", func() error {
 		result, _ := s.console.Run(t.Context(), "logs", "--previous", "stack-app")
 		if !strings.Contains(result.Output, `"typo" does not exist`) {
@@ -57,7 +57,7 @@ func TestStack(t *testing.T) {
 	})
 
 	s.colloid(3, "status", "stack-app")
-	s.colloid(0, s.withFile("apply", 2, "--wait")...)
+	s.colloid(0, s.withFile("up -d", 2, "--wait")...)
 	s.recovered("bad update", 2, false)
 
 	s.run(s.Cells[3], 0, "connect", s.console.Endpoint())

@@ -72,7 +72,7 @@ func startMeasuredColloid(t *testing.T) orchestrator {
 	return orchestrator{
 		fixture:     n.fixture,
 		image:       n.in("idle:1"),
-		deploy:      func(project, file string) { n.run(n.Cells[0], 0, "apply", "-f", file, "-p", project) },
+		deploy:      func(project, file string) { n.run(n.Cells[0], 0, "up", "-d", "-f", file, "-p", project) },
 		processes:   (*cluster.Cell).Processes,
 		powerOff:    (*cluster.Cell).PowerOff,
 		spareLeader: func(bool) {},

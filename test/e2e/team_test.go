@@ -100,7 +100,7 @@ func (p team) setUpWithSecrets() {
 	p.writeProject(".", "blog", `    environment: {MOTTO: hunter2}
     ports: ["8080:80"]
     deploy: {placement: {constraints: ["node.hostname == host2"]}}`)
-	p.shell("colloid apply -f compose.yaml --build --wait; colloid cluster diff")
+	p.shell("colloid up --build --wait; colloid cluster diff")
 	p.await(fmt.Sprintf("curl -fsI -m 5 http://%s:8080/bin/busybox", p.host(3).Address))
 }
 
@@ -186,7 +186,7 @@ func (p team) addDeployKey() {
 func (p team) deployKey() {
 	p.addDeployKey()
 	p.writeProject("ci", "shop", "    environment: {MOTTO: own}")
-	p.shell(as("ci", "colloid apply -f compose.yaml --build --wait"), "release 1")
+	p.shell(as("ci", "colloid up --build --wait"), "release 1")
 	seen := p.shell(as("ci", `colloid logs shop-web; colloid status; colloid ps; colloid events; colloid releases shop; colloid cluster export
 		ssh colloid-relay@host1 cat /etc/passwd </dev/null`), "started", "own")
 	if regexp.MustCompile("blog|hunter2|root:").MatchString(seen) {
@@ -294,7 +294,7 @@ func TestTeamWithAControlPlane(t *testing.T) {
 	p.shell("colloid cluster control init host1", "warning: operator ci")
 
 	p.writeProject("ci", "shop", "")
-	p.shell("colloid apply -f ci/compose.yaml --build --wait; colloid cluster diff")
+	p.shell("colloid up -f ci/compose.yaml --build --wait; colloid cluster diff")
 	p.expect(1, as("ci", "colloid restart shop-web"), "cannot use the control plane")
 	p.shell(as("ci", "colloid ps"), "shop-web")
 
@@ -339,7 +339,7 @@ func (p team) privateImages() {
 	p.addDeployKey()
 
 	p.write("ci/compose.yaml", fmt.Sprintf("name: shop\nservices: {a: &web {image: %s/shop:1}, b: *web, c: *web, d: *web}", registry))
-	p.shell(as("ci", "colloid apply -f compose.yaml --wait; for name in b c d; do colloid delete shop-$name; done"))
+	p.shell(as("ci", "colloid up --wait; for name in b c d; do colloid delete shop-$name; done"))
 }
 
 // deletedWorkloads waits until a change by the deploy key replaces its three deletions with one statement.
@@ -350,7 +350,7 @@ func (p team) deletedWorkloads() {
 		return p.cluster.AtOperator(p.command(ctx, isFreed).Run)
 	}))
 
-	p.shell(as("ci", "colloid apply -f compose.yaml --wait"), "shop-c created")
+	p.shell(as("ci", "colloid up --wait"), "shop-c created")
 	p.shell("colloid trust rm ci; ! colloid status -o json | grep '\"trust-'")
 }
 
@@ -429,7 +429,7 @@ func TestAddingAndRemovingAHostSayWhatTheyExpose(t *testing.T) {
 	p.shell(`colloid init root@host1
 		colloid cluster policy add notifyd 'webhook json http://127.0.0.1:1/hunter2'
 		echo hunter2 | colloid images login a.example -u anna
-		colloid apply -f home/compose.yaml --build --wait`)
+		colloid up -f home/compose.yaml --build --wait`)
 
 	const search = "ssh root@host2 grep -rlI hunter2 /etc/colloid /var/lib/colloid"
 	p.shell("colloid cells add root@host2", "OPEN port 1880:80 of home-web")
@@ -479,11 +479,11 @@ func (p team) setUpWithBackups() {
 	p.writeProject(".", "site", `    volumes: ["data:/data"]
     x-colloid: {ingress: app.example.com port=80 tls=local}
 volumes: {data: {}}`)
-	p.shell("colloid apply -f compose.yaml --build --wait; colloid exec site-web/0 -- busybox sh -c 'echo kept >/data/page'")
+	p.shell("colloid up --build --wait; colloid exec site-web/0 -- busybox sh -c 'echo kept >/data/page'")
 
 	example, err := filepath.Abs("../../examples/stack/compose.yaml")
 	p.check(err)
-	p.shell(fmt.Sprintf("DB_PASSWORD=test REGISTRY=%s APP_IMAGE=%[1]s/app:1 colloid apply -f %s --wait", registry, example))
+	p.shell(fmt.Sprintf("DB_PASSWORD=test REGISTRY=%s APP_IMAGE=%[1]s/app:1 colloid up -f %s --wait", registry, example))
 	p.await(fmt.Sprintf("curl -fs -m 5 http://%s:8080/first", p.host(2).Address))
 	p.shell("colloid backups now")
 }

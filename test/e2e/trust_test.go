@@ -24,6 +24,7 @@ type trustFixture struct {
 }
 
 func startTrust(t *testing.T, cells int) *trustFixture {
+	withoutSignatures(t, "the test introduces them")
 	t.Parallel()
 	f := &trustFixture{&volumeFixture{fixture: start(t, cells)}, t.TempDir()}
 	f.as("admin")

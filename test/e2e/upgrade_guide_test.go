@@ -49,7 +49,7 @@ func TestPostgreSQLUpgradeGuide(t *testing.T) {
 	upgrade, wayBack, _ := strings.Cut(rest, "## Go back")
 
 	follow(before)
-	f.shell("colloid apply --wait")
+	f.shell("colloid up --wait")
 	f.until(`colloid exec db -- psql -c "create table orders as select 1 n"`, "SELECT 1")
 	oldVersion := regexp.MustCompile(`PostgreSQL \d+`).FindString(f.shell("colloid exec db -- psql -Atc 'select version()'"))
 

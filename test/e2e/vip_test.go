@@ -254,7 +254,6 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 // Covers: F112.
 func TestVIPFailover(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	g := startGateways(t, cluster.Options{})
 	g.deploy(g.hello("vip " + g.vip + ":80 target=8080"))
@@ -307,7 +306,7 @@ func TestVIPRollingUpdateFailsNoRequest(t *testing.T) {
 		maps.Copy(old, cell.Running("hello"))
 	}
 
-	g.deploy(g.hello(line + "; env VERSION 2; " + shortProbation))
+	g.deploy(g.hello(line + "; env VERSION 2"))
 	for pid := range old {
 		g.await(g.Cells[0], "an old instance to exit", func(*api.Status) bool { return unix.Kill(pid, 0) != nil })
 	}

@@ -37,7 +37,7 @@ func TestGuideChangesTheKindOfAVolume(t *testing.T) {
 	for _, change := range []struct{ project, from, to string }{{"shop", "snapshot", "sync"}, {"blog", "sync", "snapshot"}} {
 		project := fmt.Sprintf(twoVolumeProject, change.project, f.n.in("idle:1"))
 		f.write("compose.yaml", project+"    x-colloid: {replication: "+change.from+"}\n")
-		f.shell("colloid apply --wait")
+		f.shell("colloid up --wait")
 		f.until("colloid logs db", "lines=2")
 
 		steps := strings.NewReplacer("shop", change.project, "replication: sync", "replication: "+change.to).Replace(recipe)
@@ -52,6 +52,6 @@ func TestGuideChangesTheKindOfAVolume(t *testing.T) {
 		f.until("colloid logs db", "lines=4")
 		f.until(fmt.Sprintf(`echo "[$(colloid volumes | awk '/^%s/ {print $1, $2}')]"`, change.project),
 			fmt.Sprintf("[%s-db-new-0 %s]", change.project, change.to))
-		f.shell("colloid apply", "unchanged")
+		f.shell("colloid up -d", "unchanged")
 	}
 }

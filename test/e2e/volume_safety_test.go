@@ -304,7 +304,6 @@ func TestVolumeThatIsTooBusyToSnapshotCanBeExported(t *testing.T) {
 func TestRunDeliversEveryByte(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("box:1", "one", nil)

@@ -111,7 +111,6 @@ func overwriteAt(path string, data []byte, offset int) error {
 func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	testenv.Gate(t)
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return

@@ -9,7 +9,6 @@ import (
 // This is the one test of synchronous volumes in the short tier.
 func TestSyncVolumeFailsOverWithEveryWrite(t *testing.T) {
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return

@@ -34,9 +34,7 @@ func (f *syncCounter) allow() {
 }
 
 func (f *syncCounter) file(settings string) string {
-	path := filepath.Join(f.t.TempDir(), "db.colloid")
-	f.must(os.WriteFile(path, fmt.Appendf(nil, "stateful db { process %s; port %d; %s }", f.Program("hello"), f.port, settings), 0o600))
-	return path
+	return f.fixture.file(fmt.Sprintf("stateful db { process %s; port %d; %s }", f.Program("hello"), f.port, settings))
 }
 
 func (f *syncCounter) expectRefusal(want string, arguments ...string) {

@@ -384,7 +384,6 @@ func recoverOnRestoredHosts(t *testing.T, haveMoved bool) {
 	}
 
 	if haveMoved {
-		signChanges(t)
 	}
 
 	f := deploySyncCounter(t, syncSettings)

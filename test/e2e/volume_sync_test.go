@@ -60,7 +60,7 @@ func testInPrivateMounts(t *testing.T, name string) *exec.Cmd {
 		t.Skip("starts real cells: not with -short")
 	}
 
-	directory, err := programs()
+	directory, err := programsOf(cluster.Options{Helpers: syncHelpers})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -35,9 +35,7 @@ func (f *volumeFixture) must(errs ...error) {
 
 func (f *volumeFixture) applyText(format string, arguments ...any) {
 	f.t.Helper()
-	path := filepath.Join(f.t.TempDir(), "db.colloid")
-	f.must(os.WriteFile(path, fmt.Appendf(nil, format, arguments...), 0o600))
-	f.run(f.Running()[0], 0, "apply", "-f", path, allowTemporary)
+	f.run(f.Running()[0], 0, "apply", "-f", f.file(fmt.Sprintf(format, arguments...)), allowTemporary)
 }
 
 func (f *volumeFixture) applyCounter() {
@@ -107,7 +105,6 @@ func (f *volumeFixture) awaitOutput(cell *cluster.Cell, want string, arguments .
 // Covers: EXEC-5, F87, F90, F93.
 func TestVolumeFailover(t *testing.T) {
 	testenv.Guards(t, testenv.Data)
-	signChanges(t)
 	t.Parallel()
 	f := &volumeFixture{fixture: start(t, 3)}
 	f.applyCounter()

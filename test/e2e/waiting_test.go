@@ -52,7 +52,7 @@ func TestWaitShowsWhatItWaitsFor(t *testing.T) {
 	c.registry.Wrap(func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { inner.ServeHTTP(trickleWriter{w}, q) })
 	})
-	apply(`spread web { image %s; update min_ready=1s }`, 0, "fetching web: ", "iB/s, ", " left")
+	apply(`spread web { image %s }`, 0, "fetching web: ", "iB/s, ", " left")
 	c.registry.Wrap(nil)
 
 	apply(`spread sick { image %s; health exec sh -c "echo no database; false" start_period=20s; update deadline=5s }`,

@@ -124,7 +124,6 @@ func (f *fixture) endRunaways(cell *cluster.Cell) {
 // Covers: EXEC-4, F144.
 func TestModulesAreInvokedThroughTheCommandLine(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	testenv.Admit(t, testenv.Heavy)
 
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.

@@ -30,7 +30,7 @@ func TestAnOperatorSetsChangesAndRemovesTheWitness(t *testing.T) {
 
 	f.write("compose.yaml", witnessedProject)
 	f.shell(witnessedImageScript)
-	f.shell("colloid init root@host1 --packages v1; colloid cells add root@host2 --packages v1; colloid apply --build --wait")
+	f.shell("colloid init root@host1 --packages v1; colloid cells add root@host2 --packages v1; colloid up --build --wait")
 	f.expect(1, "colloid cluster witness test", "has no witness")
 
 	f.step("refusals", func() {
