@@ -383,7 +383,8 @@ func recoverOnRestoredHosts(t *testing.T, haveMoved bool) {
 		return
 	}
 
-	if haveMoved {
+	if !haveMoved {
+		withoutSignatures(t, "this case shows that a cluster without them needs no operator")
 	}
 
 	f := deploySyncCounter(t, syncSettings)
