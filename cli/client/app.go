@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -60,6 +61,8 @@ type App struct {
 	Project ProjectFlags
 	// FlagsFor, if set, returns the flags that make an advised command act on the same files, project and cluster as this one.
 	FlagsFor func(command []string) []string
+	// Run runs another command on the same cluster. That command asks no questions, and prints only on standard error.
+	Run func(ctx context.Context, arguments ...string) error
 	// Digests caches the hashes of binaries by path.
 	Digests map[string][sha256.Size]byte
 	// HandlesInterrupt is set by commands that must be allowed to finish after an interrupt; see execute.
@@ -76,6 +79,7 @@ type App struct {
 	pushed        PushedImages
 	waiting       waiting
 	consents      map[string][]string // see consentsName; nil until it is needed
+	allowed       sync.Map            // see AllowedPaths
 	hasDeclined   bool                // see askOnce
 	said          sync.Map            // see TalkOnce
 	showsProgress atomic.Bool         // the last line of the terminal is that of a Progress

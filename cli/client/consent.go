@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"colloid.net/cli/filetree"
+	"colloid.net/cli/moved"
 	"colloid.net/internal/safepath"
 )
 
@@ -47,8 +48,32 @@ func (a *App) ProjectFiles(directory string, consent Consent) *filetree.Project 
 		p.Private = append(p.Private, filetree.WithLinks(filepath.Join(home, ".ssh"))...)
 	}
 
-	p.Consent = func(path string) error { return a.obtainConsent(p.Root, path, consent) }
+	p.Consent = func(path string) error {
+		err := a.obtainConsent(p.Root, path, consent)
+		if err == nil {
+			a.allowed.Store(path, true)
+		}
+		return err
+	}
 	return p
+}
+
+// AllowedPaths returns the paths outside a project that this run has had consent to use, sorted.
+func (a *App) AllowedPaths() (all []string) {
+	for path := range a.allowed.Range {
+		all = append(all, fmt.Sprint(path))
+	}
+
+	slices.Sort(all)
+	return all
+}
+
+// wasAllowedInMove reports whether the project at root has moved from this host's Docker, and could use a path then.
+func (a *App) wasAllowedInMove(root, path string) bool {
+	list, _ := moved.Read(a.Variable) // without the list, the operator is asked
+	return slices.ContainsFunc(list, func(p moved.Project) bool {
+		return slices.Contains(p.Allowed, path) && filetree.RootOf(p.Directory, a.home()) == root
+	})
 }
 
 func (a *App) home() string { return cmp.Or(a.Variable("HOME"), a.Variable("USERPROFILE")) }
@@ -62,7 +87,7 @@ func (a *App) obtainConsent(root, path string, consent Consent) error {
 	if a.consents == nil {
 		a.consents = a.readConsents()
 	}
-	if slices.Contains(a.consents[root], path) {
+	if slices.Contains(a.consents[root], path) || a.wasAllowedInMove(root, path) {
 		return nil
 	}
 

@@ -17,6 +17,11 @@ var errInterrupted = exit.Errorf(exit.Interrupted, "interrupted; the daemon may 
 // Execute runs a command and exits the process shortly after ctx is cancelled, because the command may be blocked on a
 // pipe, terminal or socket that ignores ctx. Commands that need to clean up set a.HandlesInterrupt.
 func (a *App) Execute(ctx context.Context, command func(context.Context) error) int {
+	return exit.Report(a.Errors, a.Complete(ctx, command))
+}
+
+// Complete is like Execute, but returns the command's error in place of printing it.
+func (a *App) Complete(ctx context.Context, command func(context.Context) error) error {
 	done := make(chan struct{})
 	if a.Abandon != nil {
 		go a.abandonAfter(ctx, done)
@@ -36,10 +41,9 @@ func (a *App) Execute(ctx context.Context, command func(context.Context) error) 
 	close(done)
 	a.disconnect()
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
-		err = errInterrupted
+		return errInterrupted
 	}
-
-	return exit.Report(a.Errors, err)
+	return err
 }
 
 // abandonAfter exits the process if the command does not return soon after ctx is cancelled.

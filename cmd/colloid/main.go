@@ -5,6 +5,9 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"os/user"
+	"runtime"
+	"strconv"
 	"syscall"
 
 	"colloid.net/cli"
@@ -12,6 +15,7 @@ import (
 )
 
 func main() {
+	setHome()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	code := cli.Main(ctx, takeArguments(), client.Environment{
 		Input: os.Stdin, Output: os.Stdout, Errors: os.Stderr, Variable: os.Getenv, Root: os.Geteuid() == 0,
@@ -19,4 +23,14 @@ func main() {
 	})
 	stop()
 	os.Exit(code)
+}
+
+// setHome gives a process without HOME, such as a systemd service, that of its account. The operator's key is there.
+func setHome() {
+	if os.Getenv("HOME") != "" || runtime.GOOS == "windows" {
+		return
+	}
+	if account, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil {
+		_ = os.Setenv("HOME", account.HomeDir) // fails only for an invalid name
+	}
 }

@@ -95,6 +95,10 @@ var unfuzzed = map[string]string{
 	"addons/controld Member.loadKey":               "passes its own file to encoding/hex",
 	"cli/security trustPinCommand":                 "passes the file to trustfile.WithRoot, which is fuzzed",
 
+	"cli/moved readJSON":                       "passes the operator's own file to encoding/json",
+	"cli/movedcmd rootKey":                     "passes its input to encoding/json",
+	"cli/movedcmd listInputCommand":            "passes its input to encoding/json",
+	"cli/movedcmd GrantRootKey":                "only splits the lines of root's file into words",
 	"cli/client App.Contexts":                  "passes the operator's own file to encoding/json",
 	"cli/provision machine.doctor":             "passes its input to encoding/json",
 	"cli/provision machine.statusAsRoot":       "passes its input to encoding/json",

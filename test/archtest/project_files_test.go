@@ -17,6 +17,8 @@ var fileReaders = regexp.MustCompile(`^os\.(Open\w*|ReadFile|ReadDir|Readlink|Di
 var otherFiles = map[string]string{
 	"cli/filetree/":                "it is the one reader of a project's files",
 	"cli/host/":                    "the state and the settings of the local cell",
+	"cli/moved/":                   "the host's list and links, and Docker's settings",
+	"cli/movedcmd/":                "host policy",
 	"cli/security/":                "keys, rosters and journals that the operator names",
 	"cli/instances/copy":           "the arguments of cp",
 	"cli/client/app.go":            "it defines ReadInput",

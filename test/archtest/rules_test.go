@@ -13,7 +13,7 @@ const module = "colloid.net/"
 var layers = [][]string{
 	{"internal/imagearchive", "internal/dotdigest"},
 	{"internal/cmdline", "internal/timetext", "internal/idle"},
-	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh", "cli/images/builder"},
+	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh"},
 	{"internal/background", "internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare", "internal/ratelog"},
 	{"internal/audit", "internal/service", "internal/machineid", "internal/pressure"},
 	{"internal/policyfile"},
@@ -80,7 +80,8 @@ var layers = [][]string{
 	{"runnerd/guest"},
 	{"cli/host/requirements"},
 	{"cli/host/launcher", "cli/host/doctor"},
-	{"cli/filetree"},
+	{"cli/filetree", "cli/moved"},
+	{"cli/images/builder"},
 	{"cli/compose"},
 	{"addons/console"},
 	{"cli/output", "cli/plan"},
@@ -90,7 +91,7 @@ var layers = [][]string{
 	{"cli/logs", "cli/volumes"},
 	{"cli/deploy"},
 	// The CLI's libraries end here, and its commands begin.
-	{"cli/contexts", "cli/host", "cli/instances", "cli/network", "cli/volumecmd"},
+	{"cli/contexts", "cli/host", "cli/instances", "cli/movedcmd", "cli/network", "cli/volumecmd"},
 	{"cli/images"},
 	{"cli/workloads", "cli/security"},
 	{"cli/backups", "cli/cluster"},

@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"colloid.net/cli/moved"
 )
 
 // Builder is the name of a command that builds and stores images.
@@ -32,7 +34,7 @@ func Candidates(name string) ([]Builder, error) {
 	}
 
 	installed := slices.DeleteFunc(slices.Clone(wanted), func(b Builder) bool {
-		_, err := exec.LookPath(string(b))
+		_, err := b.program()
 		return err != nil
 	})
 	if len(installed) == 0 {
@@ -56,8 +58,18 @@ func FirstWorking(ctx context.Context, candidates []Builder) (Builder, error) {
 	return "", errors.Join(failures...)
 }
 
+// program returns the builder's path. The command docker may be a link to the CLI itself.
+func (b Builder) program() (string, error) {
+	if b == "docker" {
+		return moved.Program(string(b), os.Getenv)
+	}
+	return exec.LookPath(string(b))
+}
+
 func (b Builder) command(ctx context.Context, arguments ...string) *exec.Cmd {
-	command := exec.CommandContext(ctx, string(b), arguments...)
+	path, err := b.program()
+	command := exec.CommandContext(ctx, path, arguments...)
+	command.Err = err
 	command.Cancel = func() error { return command.Process.Signal(os.Interrupt) } // lets it remove its containers
 	command.WaitDelay = 5 * time.Second
 	return command

@@ -1,0 +1,33 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"colloid.net/cli/moved"
+)
+
+// Containers returns the containers that Docker Compose would create for the services of all profiles. A service with a scale
+// of 0 has the name that it would get from `--scale`.
+func (p *Project) Containers() (all []moved.Container) {
+	services := p.model.AllServices()
+	for _, name := range sorted(services) {
+		s := services[name]
+		for number := 1; number <= max(1, s.GetScale()); number++ {
+			all = append(all, moved.Container{
+				Name:    cmp.Or(s.ContainerName, fmt.Sprintf("%s-%s-%d", p.Spelling, name, number)),
+				Service: name,
+				Number:  number,
+				Image:   p.dockerImageOf(s),
+			})
+		}
+	}
+	return all
+}
+
+// dockerImageOf returns the name that Docker Compose has for a service's image.
+func (p *Project) dockerImageOf(s types.ServiceConfig) string {
+	return cmp.Or(s.Image, p.Spelling+"-"+s.Name)
+}
