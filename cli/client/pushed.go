@@ -4,6 +4,7 @@ import (
 	"net/url"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"colloid.net/ipc/api"
@@ -16,6 +17,18 @@ type PushedImage struct {
 	operator.Resolved
 	// Applied lists the keys of the workloads that have had this image. Any other that they have now is newer.
 	Applied []string `json:"applied,omitempty"`
+	// RegistryDigests are the digests under which the name's own repository had this image when it was pushed. Without any, the
+	// name may belong to a stranger in the registry, so a pull must not follow it.
+	RegistryDigests []string `json:"registry_digests,omitempty"`
+}
+
+// FollowsRegistry reports whether a pull may replace the image with a newer one from the name's registry.
+func (p *PushedImage) FollowsRegistry() bool { return len(p.RegistryDigests) > 0 }
+
+// IsSame reports whether an image in the cluster is the one to which its registry gives a digest. p may be nil.
+func (p *PushedImage) IsSame(inCluster, inRegistry string) bool {
+	isPushedCopy := p != nil && p.Digest == inCluster && slices.Contains(p.RegistryDigests, inRegistry)
+	return isPushedCopy || inCluster == inRegistry
 }
 
 // PushedImages is the directory with the records of one cluster. It is empty if there is no place for them.
@@ -53,12 +66,17 @@ func WithTag(name string) string {
 	return name + ":latest"
 }
 
-// file returns the same path for all spellings of a name.
-func (p PushedImages) file(name string) Record[PushedImage] {
+// ShortImageName removes the default registry and namespace from an image's name.
+func ShortImageName(name string) string {
 	for _, prefix := range []string{"index.docker.io/", "docker.io/", "library/"} {
 		name = strings.TrimPrefix(name, prefix)
 	}
-	return recordIn[PushedImage](p, WithTag(name))
+	return name
+}
+
+// file returns the same path for all spellings of a name.
+func (p PushedImages) file(name string) Record[PushedImage] {
+	return recordIn[PushedImage](p, WithTag(ShortImageName(name)))
 }
 
 // Find returns the record of a name, or nil.

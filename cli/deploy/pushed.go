@@ -30,7 +30,15 @@ func noteApplied(a *client.App, steps []*plan.Step) {
 		}
 
 		record := a.PushedImages().Find(st.Spec.Image)
-		if record == nil || record.Digest != client.ImageDigest(st.Spec) || slices.Contains(record.Applied, st.Key) {
+		if record == nil {
+			continue
+		}
+
+		hasImage, hadImage := record.Digest == client.ImageDigest(st.Spec), slices.Contains(record.Applied, st.Key)
+		if hadImage && !hasImage && record.FollowsRegistry() {
+			a.PushedImages().Forget(st.Spec.Image) // it would bring the old image back in a new service
+		}
+		if hadImage || !hasImage {
 			continue
 		}
 

@@ -38,7 +38,8 @@ func imageOutdated(a *client.App) *cobra.Command {
 nothing, and Docker Hub does not count its requests as pulls. To update a project, run "colloid up -d --pull always" beside its file.
 If the file pins a digest, change that digest instead.
 
-It does not look for other tags, such as 1.28 for 1.27. It skips images that were pushed or loaded.
+It does not look for other tags, such as 1.28 for 1.27. It skips pushed and loaded images, unless this machine
+has pushed them and they came from the registry.
 The exit status is 1 if any tag could not be checked.`,
 		Example: "  colloid images outdated",
 		Args:    cobra.NoArgs,
@@ -87,8 +88,10 @@ func checkTags(ctx context.Context, s *client.Session) (*tagReport, error) {
 			}
 
 			isPushed := slices.ContainsFunc(status.Images, func(i api.PushedImage) bool { return i.Digest == client.ImageDigest(spec) })
-			if HasRegistry(spec) && !isPushed {
-				report.check(ctx, tags, client.NameOf(stored.Key), spec)
+			record := s.App.PushedImages().Find(spec.Image)
+			follows := !isPushed || (record != nil && record.FollowsRegistry())
+			if HasRegistry(spec) && follows {
+				report.check(ctx, tags, client.NameOf(stored.Key), spec, record)
 			}
 		}
 	}
@@ -97,14 +100,14 @@ func checkTags(ctx context.Context, s *client.Session) (*tagReport, error) {
 	return report, ctx.Err()
 }
 
-func (r *tagReport) check(ctx context.Context, tags *TagResolver, name string, spec *workload.Spec) {
+func (r *tagReport) check(ctx context.Context, tags *TagResolver, name string, spec *workload.Spec, pushed *client.PushedImage) {
 	current, err := tags.Current(ctx, spec.Image)
 	switch {
 	case err != nil:
 		r.failures = append(r.failures, fmt.Sprintf("cannot check %s of %s: %v", spec.Image, name, err))
 	case current.Loaded:
 		r.failures = append(r.failures, fmt.Sprintf("cannot check %s of %s: no registry has supplied it", spec.Image, name))
-	case current.Digest != client.ImageDigest(spec):
+	case !pushed.IsSame(client.ImageDigest(spec), current.Digest):
 		r.outdated = append(r.outdated, OutdatedImage{spec.Project, name, spec.Image, client.ImageDigest(spec), current.Digest})
 	default:
 		r.checked++

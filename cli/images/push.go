@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -47,7 +48,10 @@ built for the host's architecture.
 
 Your machine remembers which image you pushed under each name. To deploy that image to every workload that uses the
 name, run "colloid up -d --pull always". Without --pull, only new workloads and those with a changed image line get it, and
-only if their Compose project does not use that name yet.`,
+only if their Compose project does not use that name yet.
+
+If the image came from the registry that its name refers to, later pulls get newer images from that registry. Any
+other pushed image stays until you push another, or run "colloid images pull".`,
 		Example: "  colloid images push web:1.4",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(command *cobra.Command, names []string) error {
@@ -73,8 +77,60 @@ only if their Compose project does not use that name yet.`,
 	return command
 }
 
-// Push sends an image from the first builder that has it as localName to the selected cell, where it gets name.
+// Push sends an image from the first builder that has it as localName to the selected cell, where it gets name. If the image came
+// from the repository of that name, later pulls follow the registry.
 func Push(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name string) (*operator.Resolved, error) {
+	return push(ctx, a, candidates, localName, name, findInRegistry)
+}
+
+// PushBuilt is like Push for an image that has just been built, and asks no registry.
+func PushBuilt(ctx context.Context, a *client.App, b builder.Builder, localName, name string) (*operator.Resolved, error) {
+	return push(ctx, a, []builder.Builder{b}, localName, name, nil)
+}
+
+// A digestFinder returns the value of PushedImage.RegistryDigests.
+type digestFinder func(ctx context.Context, a *client.App, b builder.Builder, localName, name string) []string
+
+// registryTimeout bounds the search for a pushed image in its registry, because a push also has to work offline.
+const registryTimeout = 30 * time.Second
+
+// findInRegistry returns those of the builder's digests for an image that the repository of name confirms.
+func findInRegistry(ctx context.Context, a *client.App, b builder.Builder, localName, name string) (digests []string) {
+	if strings.HasPrefix(name, "localhost/") {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
+	defer cancel()
+
+	// After any failure, each pull warns that it keeps the image.
+	references, _ := b.Digests(ctx, client.WithTag(localName))
+	repository := repositoryOf(name)
+	for _, reference := range references {
+		origin, digest, _ := strings.Cut(reference, "@")
+		if client.ShortImageName(repositoryOf(origin)) != client.ShortImageName(repository) {
+			continue
+		}
+
+		err := a.With(func(s *client.Session) error {
+			_, err := NewTagResolver(s).Current(ctx, repository+"@"+digest)
+			return err
+		})
+		if err == nil {
+			digests = append(digests, digest)
+		}
+	}
+
+	return digests
+}
+
+// repositoryOf removes the tag from an image's name.
+func repositoryOf(name string) string {
+	tagged := client.WithTag(name)
+	return tagged[:strings.LastIndexByte(tagged, ':')]
+}
+
+func push(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name string, find digestFinder) (*operator.Resolved, error) {
 	if strings.Contains(name, "@") {
 		return nil, exit.Errorf(exit.Usage, "%s: name the image by a tag, because its digest in the cluster will differ", name)
 	}
@@ -87,7 +143,7 @@ func Push(ctx context.Context, a *client.App, candidates []builder.Builder, loca
 	// The directory is large, so an interrupt must wait for its removal.
 	defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
 
-	saved, err := saveImage(ctx, a, candidates, localName, name, filepath.Join(directory, "image.tar"))
+	source, saved, err := saveImage(ctx, a, candidates, localName, name, filepath.Join(directory, "image.tar"))
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +170,12 @@ func Push(ctx context.Context, a *client.App, candidates []builder.Builder, loca
 	pushed.Architectures = []string{architecture}
 	pushed.Volumes = volumes
 
-	recordPushed(a, name, pushed)
+	record := &client.PushedImage{Resolved: *pushed}
+	if find != nil {
+		record.RegistryDigests = find(ctx, a, source, localName, name)
+	}
+
+	recordPushed(a, name, record)
 	return pushed, nil
 }
 
@@ -132,29 +193,30 @@ func resolvePushed(ctx context.Context, a *client.App, name, digest string) (*op
 }
 
 // recordPushed remembers the image that this machine has loaded under a name.
-func recordPushed(a *client.App, name string, loaded *operator.Resolved) {
-	if err := a.PushedImages().Save(name, &client.PushedImage{Resolved: *loaded}); err != nil {
+func recordPushed(a *client.App, name string, record *client.PushedImage) {
+	if err := a.PushedImages().Save(name, record); err != nil {
 		a.Talk("warning: this machine cannot remember %s, so name it with its digest: %v", name, err)
 	}
 }
 
-func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name, path string) (*os.File, error) {
+func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name, path string) (builder.Builder, *os.File, error) {
 	var failures []string
 	for _, b := range candidates {
 		_ = os.Remove(path)                                 // a failed attempt may have left a part
 		err := b.Save(ctx, client.WithTag(localName), path) // without a tag, Docker saves the whole repository
 		if ctx.Err() != nil {
-			return nil, ctx.Err()
+			return "", nil, ctx.Err()
 		}
 		if err == nil {
 			a.Talk("%s: read from %s", name, b)
-			return os.Open(path)
+			file, err := os.Open(path)
+			return b, file, err
 		}
 
 		failures = append(failures, err.Error())
 	}
 
-	return nil, &exit.Error{Code: exit.Failed, Lines: failures}
+	return "", nil, &exit.Error{Code: exit.Failed, Lines: failures}
 }
 
 // sendImage loads an image on the selected cell, without the layers that the cell has.

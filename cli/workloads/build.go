@@ -98,7 +98,7 @@ func (f *buildFlags) buildImages(ctx context.Context, a *client.App, project *co
 	}
 
 	for _, build := range builds {
-		pushed, err := images.Push(ctx, a, []builder.Builder{b}, build.LocalName, build.Image)
+		pushed, err := images.PushBuilt(ctx, a, b, build.LocalName, build.Image)
 		if err != nil {
 			return err
 		}

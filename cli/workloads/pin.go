@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/images"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/operator"
 )
@@ -86,12 +87,26 @@ func (d *draft) previous(registers *client.Registers) (_ *workload.Spec, isUnsig
 // isUpToDate reports whether a requested pull would change nothing, because the tag still names the stored revision's image.
 // Unlike a pull, this check does not count against the registry's rate limit.
 func (d *draft) isUpToDate(ctx context.Context, a *client.App, previous *workload.Spec, tags *images.TagResolver) bool {
-	if !d.pull || !d.hasImageLineOf(previous) || !images.HasRegistry(d.Spec) || a.PushedImages().Find(d.Spec.Image) != nil {
+	if !d.pull || !d.hasImageLineOf(previous) || !images.HasRegistry(d.Spec) {
+		return false
+	}
+
+	record := a.PushedImages().Find(d.Spec.Image)
+	if record != nil && !d.pullsPast(record, previous) {
 		return false
 	}
 
 	current, err := tags.Current(ctx, d.Spec.Image) // chooseImage reports an error
-	return err == nil && !current.Loaded && current.Digest == client.ImageDigest(previous)
+	return err == nil && !current.Loaded && record.IsSame(client.ImageDigest(previous), current.Digest)
+}
+
+// pullsPast reports whether the workload asks the registry for a name that this machine has pushed. A push that awaits its
+// deployment comes first, because the operator has chosen that image, and a move from Docker must not upgrade a database.
+func (d *draft) pullsPast(record *client.PushedImage, previous *workload.Spec) bool {
+	if !d.pull || !record.FollowsRegistry() || !d.hasImageLineOf(previous) {
+		return false
+	}
+	return record.Digest == client.ImageDigest(previous) || slices.Contains(record.Applied, cmp.Or(d.basis, d.Key))
 }
 
 // chooseImage pins the workload. previous is its stored revision, or nil.
@@ -107,7 +122,7 @@ func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *worklo
 	}
 
 	// This machine's own record of a push is the only source that needs no host's word.
-	if record := a.PushedImages().Find(image); record != nil {
+	if record := a.PushedImages().Find(image); record != nil && !d.pullsPast(record, previous) {
 		if !isSameLine {
 			return d.pin(&record.Resolved)
 		}
@@ -135,7 +150,7 @@ func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *worklo
 	case resolved != nil && hasRegistry && !resolved.Loaded:
 		return d.pin(resolved)
 	case isSameLine:
-		d.addNote("warning: %s keeps its image: no registry has supplied %s, and it was not pushed from this machine", name, image)
+		d.addNote("warning: %s keeps its image: no registry has supplied %s, and this machine has pushed no newer one", name, image)
 		return d.keepImage(previous)
 	case hasRegistry:
 		return fmt.Errorf("no registry has supplied %s, and the host's image of that name was not pushed from this machine\n"+
@@ -173,13 +188,19 @@ func (d *draft) choosePushed(record *client.PushedImage, previous *workload.Spec
 	switch {
 	case record.Digest == client.ImageDigest(previous):
 		d.isPinnedAnew = true
+		if d.pull && images.HasRegistry(d.Spec) {
+			d.addNote("warning: %s keeps the %s that you pushed, because that image was not found in the name's registry\n"+
+				"  To follow the registry instead, run `%s`, and pull again.",
+				name, d.Spec.Image, cmdline.Format("colloid images pull %s", d.Spec.Image))
+		}
 	case isNewer && d.pull:
 		return d.pin(&record.Resolved)
 	case isNewer:
 		d.addNote("%s keeps its image\n  To deploy the %s that you have pushed, use --pull.", name, d.Spec.Image)
 	case d.pull:
-		d.addNote("%s keeps its image, which has replaced the %s that you pushed\n"+
-			"  To deploy your image, push it again.", name, d.Spec.Image)
+		d.addNote("warning: %s keeps its image, which has replaced the %s that you pushed\n"+
+			"  To deploy your image, push it again. To follow the registry, run `%s`, and pull again.",
+			name, d.Spec.Image, cmdline.Format("colloid images pull %s", d.Spec.Image))
 	}
 
 	return d.keepImage(previous)

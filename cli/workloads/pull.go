@@ -133,7 +133,7 @@ func pullImages(s *client.Session, all []draft, mayFail func(draft) bool) (found
 			return nil, err
 		case err != nil:
 			s.App.Talk("warning: %s is skipped, because %s cannot be pulled", d.Name(), d.Spec.Image)
-		case d.pull && !d.isPinnedAnew && len(d.Notes) > 0: // it keeps an image that may not be the newest
+		case d.pull && d.resolved == nil && len(d.Notes) > 0: // it keeps an image that may not be the newest
 			s.App.TalkGrouped([]string{d.Notes[0].Message})
 		default:
 			found = append(found, *d)

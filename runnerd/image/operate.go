@@ -30,7 +30,8 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 	return c.resolve(ctx, reference, registry.Job{})
 }
 
-// ResolveDigest is like Resolve, but may leave out the architectures and volumes. Registries do not count it as a pull.
+// ResolveDigest is like Resolve, but may leave out the architectures and volumes. Registries do not count it as a pull, unless
+// the reference has a digest, which the registry must then confirm.
 func (c *Client) ResolveDigest(ctx context.Context, reference string) (Resolved, error) {
 	return c.resolve(ctx, reference, registry.Job{DigestOnly: true})
 }
@@ -43,6 +44,9 @@ func (c *Client) resolve(ctx context.Context, reference string, job registry.Job
 
 	r := Resolved{Reference: full}
 	if _, digest, isPinned := strings.Cut(reference, "@"); isPinned {
+		if job.DigestOnly && host != localHost {
+			return c.confirmDigest(ctx, r, digest)
+		}
 		return c.resolvePinned(ctx, r, digest)
 	}
 	if host == localHost {
@@ -58,6 +62,17 @@ func (c *Client) resolve(ctx context.Context, reference string, job registry.Job
 	r.Digest, r.Architectures = outcome.Digest, outcome.Architectures
 	r.Volumes = outcome.Volumes
 	return r, nil
+}
+
+// confirmDigest fails unless the reference's own repository has a digest. The store may have that image from anywhere.
+func (c *Client) confirmDigest(ctx context.Context, r Resolved, digest string) (Resolved, error) {
+	if err := r.Digest.UnmarshalText([]byte(digest)); err != nil {
+		return r, &Refusal{err.Error()}
+	}
+
+	job := &registry.Job{Kind: registry.JobResolve, Reference: r.Reference, Digest: r.Digest, Architecture: architecture}
+	_, err := c.fetch(job, noBlobs{}, &pull{turn: ctx})
+	return r, err
 }
 
 // storeHeadStart is how long the store alone may try to describe an image, before the registry is asked.

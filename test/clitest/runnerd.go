@@ -23,6 +23,7 @@ type Runnerd struct {
 	Architectures []string // offered by every image
 	Volumes       []string // declared by every image
 	References    []string // the names of every stored image; nil echoes the request
+	LacksDigests  bool     // the registry has no image that a request names by its digest
 
 	Refuse string // if set, every request fails with this error
 	Usage  bool   // the refusal is a usage error
@@ -44,6 +45,7 @@ func (r *Runnerd) resolve(q operator.Request) operator.Resolved {
 	resolved.Loaded = strings.HasPrefix(q.Reference, "localhost/") || slices.Contains(r.References, q.Reference)
 	if q.LoadedOnly && r.pushed != "" {
 		resolved.Digest = r.pushed
+		resolved.Loaded = true
 	}
 	return resolved
 }
@@ -101,6 +103,10 @@ func (c *Cluster) answerRunnerd(host string, q operator.Request, file *os.File, 
 
 	switch q.Operation {
 	case operator.OperationResolve:
+		if r.LacksDigests && strings.Contains(q.Reference, "@") {
+			return errors.New("the registry has no such image")
+		}
+
 		var resolved operator.Resolved
 		resolved, err = reply(c, host, "resolve", r.resolve(q))
 		each(operator.Reply{Resolved: &resolved})

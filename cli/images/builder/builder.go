@@ -116,6 +116,21 @@ func (b Builder) Tag(ctx context.Context, image, name string) error {
 	return b.run(ctx, "tag", "--", image, name)
 }
 
+// Digests returns the references of the form REPOSITORY@DIGEST that the builder has for an image. They prove nothing, because
+// Podman, and Docker with containerd's store, also list them for images that no registry has seen.
+func (b Builder) Digests(ctx context.Context, image string) ([]string, error) {
+	arguments := []string{"image", "inspect", "--format", "{{range .RepoDigests}}{{println .}}{{end}}"}
+	if b == "buildah" {
+		arguments = []string{"inspect", "--type", "image", "--format", "{{.FromImage}}@{{.FromImageDigest}}"}
+	}
+
+	output, err := b.command(ctx, append(arguments, "--", image)...).Output()
+	if err != nil {
+		return nil, fmt.Errorf("%s inspect: %w", b, err)
+	}
+	return strings.Fields(string(output)), nil
+}
+
 // Save writes an image to a file in the format of "docker save".
 func (b Builder) Save(ctx context.Context, image, path string) error {
 	if strings.HasPrefix(image, "-") {

@@ -1,0 +1,114 @@
+package commandtest
+
+import (
+	"archive/tar"
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/exit"
+	"colloid.net/test/clitest"
+)
+
+const pushedName = "example.org/web:1"
+
+// pushFromDocker pushes an image with some content, for which Docker lists the given digests.
+func pushFromDocker(t *testing.T, d *clitest.Cluster, content, repoDigests string) {
+	t.Helper()
+
+	var saved bytes.Buffer
+	archive := tar.NewWriter(&saved)
+	for _, file := range [][2]string{
+		{"layer.tar", content}, {"config.json", `{"architecture": "amd64"}`},
+		{"manifest.json", `[{"Config": "config.json", "Layers": ["layer.tar"]}]`},
+	} {
+		_ = archive.WriteHeader(&tar.Header{Name: file[0], Size: int64(len(file[1]))})
+		_, _ = archive.Write([]byte(file[1]))
+	}
+	_ = archive.Close()
+
+	bin := t.TempDir()
+	script := fmt.Sprintf("#!/bin/sh\ncase $1 in save) /bin/cp %s/image.tar $3;; image) echo %s;; esac\n", bin, repoDigests)
+	for name, text := range map[string]string{"image.tar": saved.String(), "docker": script} {
+		if err := os.WriteFile(filepath.Join(bin, name), []byte(text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	t.Setenv("PATH", bin)
+	runAsOperator(t, d, "", "images", "push", pushedName).ExpectError(t, exit.OK)
+}
+
+// runAsOperator runs a command with a home directory that lasts as long as the cluster.
+func runAsOperator(t *testing.T, d *clitest.Cluster, input string, arguments ...string) clitest.Result {
+	t.Helper()
+	return d.RunWith(input, map[string]string{"HOME": filepath.Dir(d.Socket)}, arguments...)
+}
+
+func TestPushedImageFromARegistryGetsItsUpdates(t *testing.T) {
+	d := clitest.New(t)
+	pull := func(result string) {
+		t.Helper()
+		runAsOperator(t, d, clitest.Web2, "apply", "-f", "-", "--pull").Expect(t, exit.OK, "web "+result+"\n")
+	}
+	isRegistrys := func(key string) bool { return d.Held(key).ImageDigest == d.Runnerd.Digest(pushedName) }
+
+	pushFromDocker(t, d, "one", fmt.Sprintf("example.org/web@sha256:%x", d.Runnerd.Digest(pushedName)))
+	pull("created")
+	pull("unchanged")
+
+	// A push comes before the registry's image.
+	pushFromDocker(t, d, "two", fmt.Sprintf("example.org/web@sha256:%x", d.Runnerd.Digest(pushedName)))
+	d.Runnerd.Generation = "newer"
+	pull("updated")
+	if isRegistrys("spread.web") {
+		t.Fatal("the pull has skipped the pushed image")
+	}
+
+	runAsOperator(t, d, clitest.Web2, "apply", "-f", "-").Expect(t, exit.OK, "web unchanged\n")
+	pull("updated")
+	runAsOperator(t, d, "spread new { image "+pushedName+" }", "apply", "-f", "-").Expect(t, exit.OK, "new created\n")
+	if !isRegistrys("spread.web") || !isRegistrys("spread.new") {
+		t.Error("a service has the old image")
+	}
+}
+
+// Anyone may own the name in a public registry.
+func TestPushedImageOfOnesOwnIsNeverPulled(t *testing.T) {
+	digest := "@sha256:" + strings.Repeat("1", 64)
+	for name, c := range map[string]struct {
+		repoDigests   string
+		isUnpublished bool
+	}{
+		"built":                         {"", false},
+		"tagged":                        {"example.org/other" + digest, false},
+		"built with containerd's store": {"example.org/web" + digest, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := clitest.New(t)
+			d.Runnerd.LacksDigests = c.isUnpublished
+			pushFromDocker(t, d, "one", c.repoDigests)
+
+			file := filepath.Join(t.TempDir(), "compose.yaml")
+			if err := os.WriteFile(file, []byte("{name: shop, services: {web: {image: '"+pushedName+"'}}}"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			runAsOperator(t, d, "", "apply", "-f", file).Expect(t, exit.OK, "shop-web created\n")
+
+			asked := d.Runnerd.Asked
+			for _, command := range [][]string{{"pull"}, {"apply", "--pull"}} {
+				r := runAsOperator(t, d, "", append(command, "-f", file)...)
+				r.ExpectError(t, exit.OK, "warning: shop-web keeps", "colloid images pull "+pushedName)
+				if strings.Contains(r.Output, "up to date") || strings.Contains(r.Output, "updated") || d.Runnerd.Asked != asked {
+					t.Errorf("%s has asked a host, or printed %q", command, r.Output)
+				}
+			}
+
+			runAsOperator(t, d, "", "images", "pull", pushedName).ExpectError(t, exit.OK)
+			runAsOperator(t, d, "", "apply", "-f", file, "--pull").Expect(t, exit.OK, "shop-web updated\n")
+		})
+	}
+}
