@@ -44,18 +44,15 @@ func TestSameAsDocker(t *testing.T) {
 	}
 }
 
-// signedOperator makes a cluster of one cell require signatures, and returns an operator who works on its host and may
-// exec. policy is added to runnerd.policy.
+// signedOperator returns an admin who works on the host of a cluster of one cell, and may exec.
+// policy is added to runnerd.policy.
 func (n networked) signedOperator(policy string) *laptop {
 	l := &laptop{t: n.t, cluster: n.Cluster, home: filepath.Join(n.Directory, "operator")}
 	l.environment = []string{"COLLOID_SOCKET=" + n.Cells[0].Socket()}
 	n.check(os.Mkdir(l.home, 0o755))
 
-	operator := l.shell("colloid trust operator keygen 2>/dev/null")
-	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+operator+"exec *\n"+policy))
-	l.shell(`root=$(colloid trust init --root-key root.key | awk 'END {print $NF}')
-		colloid trust pin $root --config-dir ` + n.ConfigDirectory(0))
-	remoteFixture{l, n}.until("colloid trust show", "Pinned:  true")
+	l.shell("install -D -m 600 " + filepath.Join(n.Directory, "operator.key") + " ~/.config/colloid/operator.key")
+	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+"exec *\n"+policy))
 	return l
 }
 
