@@ -124,7 +124,7 @@ var refusedComposeFlags = []struct{ commands, flags, reason string }{
 	{"run", "--name -l --label", "A one-off container has a generated name and no labels."},
 	{"run", "--cap-add --cap-drop --env-from-file", "Set this in the Compose file, or in a second file that you add with -f."},
 	{"kill", "--remove-orphans", "Only `colloid up` and `colloid down` delete services."},
-	{"cp", "--all", "Copy to one container at a time, with --index."},
+	{"cp", "--all", "A copy into a service goes to all of its containers, but never to those of `colloid run`."},
 	{"pull", "--policy", "This command always looks up the tags. `colloid up` looks up the missing ones."},
 	{"build", "--push", otherComposeCommands["push"]},
 	{"build", "--check --print --provenance --sbom -m --memory --force-rm --compress",

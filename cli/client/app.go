@@ -31,6 +31,7 @@ type Environment struct {
 	Errors   io.Writer
 	Variable func(string) string // os.Getenv
 	Root     bool                // effective user is root
+	Dialect  Dialect
 	// Abandon exits the process while Main is still running, like os.Exit. If nil, Main always waits for the command.
 	Abandon func(status int)
 	// Relay, if set, connects to the relay of a host in place of ssh.

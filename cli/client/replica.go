@@ -42,6 +42,9 @@ func (r *Replica) Name() string {
 	return fmt.Sprintf("%s/%d", output.Printable(name), r.Info.Slot)
 }
 
+// Reference returns the argument that selects the replica in any project.
+func (r *Replica) Reference() string { return r.Key + strings.TrimPrefix(r.Name(), NameOf(r.Key)) }
+
 // IsUnreachable reports whether the instance's cell does not respond.
 func (r *Replica) IsUnreachable() bool { return r.Info.State == api.InstanceUnreachable }
 

@@ -46,8 +46,15 @@ func (p *Project) localNameOf(s types.ServiceConfig) string {
 	return fmt.Sprintf("localhost/colloid-build:%.8x", sha256.Sum256([]byte(p.Name+" "+p.imageOf(s))))
 }
 
+// plainRepository matches an image's name without a registry or a tag. Not every service's name makes one.
+var plainRepository = regexp.MustCompile(`^[a-z0-9]+((\.|__?|-+)[a-z0-9]+)*$`)
+
 func (p *Project) tagsOf(s types.ServiceConfig) []string {
-	return append([]string{p.imageOf(s)}, s.Build.Tags...)
+	tags := []string{p.imageOf(s)}
+	if s.Image == "" && plainRepository.MatchString(p.dockerImageOf(s)) { // scripts know the image by that name
+		tags = append(tags, p.dockerImageOf(s))
+	}
+	return append(tags, s.Build.Tags...)
 }
 
 // buildKeys lists the keys of a build section that become arguments.

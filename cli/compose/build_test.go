@@ -29,8 +29,8 @@ func TestBuildSectionsBecomeArguments(t *testing.T) {
   worker: {image: "jobs:1", platform: linux/amd64, build: .}
   worker2: {image: "jobs:1", platform: linux/amd64, build: .}`)
 
-	want := "[{localhost/shop-web LOCAL [localhost/shop-web] [--tag=LOCAL --platform=linux/arm64 --target=prod --file=./app/ci/Dockerfile " +
-		"--build-arg=A=1 --build-arg=B=2 --no-cache -- ./app]} " +
+	want := "[{localhost/shop-web LOCAL [localhost/shop-web shop-web] [--tag=LOCAL --platform=linux/arm64 --target=prod " +
+		"--file=./app/ci/Dockerfile --build-arg=A=1 --build-arg=B=2 --no-cache -- ./app]} " +
 		"{jobs:1 LOCAL [jobs:1] [--tag=LOCAL --platform=linux/amd64 --file=./Dockerfile -- .]}]"
 	if got != want || err != nil {
 		t.Errorf("got %s, %v\nwant %s", got, err, want)

@@ -31,3 +31,6 @@ func (p *Project) Containers() (all []moved.Container) {
 func (p *Project) dockerImageOf(s types.ServiceConfig) string {
 	return cmp.Or(s.Image, p.Spelling+"-"+s.Name)
 }
+
+// AllServices returns the names of the services of all profiles, sorted.
+func (p *Project) AllServices() []string { return sorted(p.model.AllServices()) }

@@ -116,7 +116,7 @@ func (p *Project) list(model *types.Project, kind string) (names []string) {
 		return slices.Sorted(slices.Values(model.AllServices().GetProfiles()))
 	case "images":
 		for _, name := range sorted(model.Services) {
-			names = append(names, p.imageOf(model.Services[name]))
+			names = append(names, p.dockerImageOf(model.Services[name]))
 		}
 		return names
 	}

@@ -45,7 +45,7 @@ func CopyCommand(a *client.App, reach FileAccess) *cobra.Command {
 PATH is absolute in a container and
 relative to the scratch directory for a host process. Directories are copied recursively. If TARGET is a
 directory, SOURCE is copied into it. SOURCE/. copies only the contents of SOURCE.
-Existing files are replaced; a device or pipe is written to.
+A copy into a service goes to all of its containers. Existing files are replaced; a device or pipe is written to.
 
 The volumes of a service can be reached even if it is stopped or keeps crashing. Its other files need a running container.
 
@@ -77,10 +77,20 @@ SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "
 			case slices.Contains(arguments, "-"):
 				return exit.Errorf(exit.Usage, "cp does not stream tar archives\n  Use `colloid volumes export` or `colloid volumes import`.")
 			case fromInstance:
-				return copyFrom(command.Context(), a, remoteFile{index.of(name), inside, reach}, arguments[1], owners)
+				source, err := a.Unalias(index.of(name), client.ContainerFirst)
+				if err != nil {
+					return err
+				}
+				return copyFrom(command.Context(), a, remoteFile{source, inside, reach}, arguments[1], owners)
 			}
 
-			return copyInto(command.Context(), a, arguments[0], remoteFile{index.of(other), path, reach}, owners)
+			targets, err := copyTargets(a, index.of(other))
+			for _, target := range targets {
+				if err := copyInto(command.Context(), a, arguments[0], remoteFile{target, path, reach}, owners); err != nil {
+					return err
+				}
+			}
+			return err
 		},
 	}
 
@@ -88,6 +98,48 @@ SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "
 	command.Flags().BoolP("follow-link", "L", false, "follow a symbolic link in SOURCE, which is the default")
 	index.register(command.Flags())
 	return a.InProject(command)
+}
+
+// copyTargets returns the replicas that get a copy. As in Docker Compose, a service's name means all of its containers.
+func copyTargets(a *client.App, name string) (targets []string, err error) {
+	name, err = a.Unalias(name, client.ContainerFirst)
+	if err != nil {
+		return nil, err
+	}
+
+	targets = []string{name}
+	if strings.ContainsAny(name, "/@") {
+		return targets, nil
+	}
+
+	err = a.With(func(s *client.Session) error {
+		if s.Qualify(name) == name {
+			return nil
+		}
+
+		key, err := s.FullKey(name)
+		if err != nil {
+			return err
+		}
+		status, err := s.Status()
+		if err != nil {
+			return err
+		}
+
+		var replicas []string
+		for _, r := range client.Replicas(status, key) {
+			replicas = append(replicas, r.Reference())
+		}
+		replicas = slices.Compact(replicas)
+		if len(replicas) > 1 {
+			targets = replicas
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return targets, nil
 }
 
 // instancePath splits WORKLOAD/INDEX:PATH. Text that starts with "/" or "." is always a local path.

@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 )
 
@@ -65,37 +66,68 @@ func parseSignal(text string) (string, error) {
 
 // startedReplicas returns the replicas of some services that may have a process. There is at least one.
 func startedReplicas(s *client.Session, services []string) (all []client.Replica, err error) {
-	keys, err := s.Select(services)
-	if err != nil {
-		return nil, err
-	}
-	if len(services) == 0 {
-		project, _ := s.App.LocalProject() // Select has found it
-		s.App.Announce(project.Name)
-	}
-
 	status, err := s.Status()
 	if err != nil {
 		return nil, err
 	}
-	for _, key := range keys {
-		if len(services) > 0 || s.App.IsEnabled(key) {
-			all = append(all, client.Replicas(status, key)...)
+
+	selected, err := selectReplicas(s, status, services)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range selected {
+		isRepeated := slices.ContainsFunc(all, func(other client.Replica) bool { return other.Name() == r.Name() })
+		if r.Info.ExitCode == nil && !isRepeated {
+			all = append(all, r)
 		}
 	}
 
-	all = slices.DeleteFunc(all, func(r client.Replica) bool { return r.Info.ExitCode != nil })
 	if len(all) == 0 {
 		return nil, exit.Errorf(exit.Failed, "no container is running")
 	}
-	return slices.CompactFunc(all, func(a, b client.Replica) bool { return a.Name() == b.Name() }), nil
+	return all, nil
+}
+
+// selectReplicas returns the instances of some containers, services and projects or, without names, of the selected project.
+func selectReplicas(s *client.Session, status *api.Status, names []string) (all []client.Replica, err error) {
+	var others []string
+	for _, name := range names {
+		c, err := s.FindContainer(name, client.ProjectFirst)
+		if err != nil {
+			return nil, err
+		}
+		if c == nil {
+			others = append(others, name)
+			continue
+		}
+
+		all = append(all, slices.DeleteFunc(client.Replicas(status, c.Key), func(r client.Replica) bool { return r.Info.Slot != c.Index })...)
+	}
+	if len(names) > 0 && len(others) == 0 {
+		return all, nil
+	}
+
+	keys, err := s.Select(others)
+	if err != nil {
+		return nil, err
+	}
+	if len(names) == 0 {
+		project, _ := s.App.LocalProject() // Select has found it
+		s.App.Announce(project.Name)
+	}
+
+	for _, key := range keys {
+		if len(names) > 0 || s.App.IsEnabled(key) {
+			all = append(all, client.Replicas(status, key)...)
+		}
+	}
+	return all, nil
 }
 
 // sendSignal goes on after a failure, so that one unreachable host does not keep the others from reloading.
 func sendSignal(ctx context.Context, a *client.App, replicas []client.Replica, signal string) (failure error) {
 	for _, r := range replicas {
-		byKey := r.Key + strings.TrimPrefix(r.Name(), client.NameOf(r.Key))
-		if _, err := runBuiltIn(ctx, a, byKey, &attach.Request{Arguments: []string{attach.CommandSignal, signal}}, nil); err != nil {
+		if _, err := runBuiltIn(ctx, a, r.Reference(), &attach.Request{Arguments: []string{attach.CommandSignal, signal}}, nil); err != nil {
 			failure = exit.Silent(exit.Report(a.Errors, err))
 			continue
 		}

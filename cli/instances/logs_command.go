@@ -35,6 +35,14 @@ the log of any replica or host is unavailable, and names it.`,
 		Args:        cobra.ArbitraryArgs,
 		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
+			for i, name := range arguments {
+				reference, err := a.Unalias(name, client.ProjectFirst)
+				if err != nil {
+					return err
+				}
+				arguments[i] = reference
+			}
+
 			err := parseLogArguments(&f, arguments, index, tail)
 			if err != nil {
 				return err
@@ -54,8 +62,9 @@ the log of any replica or host is unavailable, and names it.`,
 				}
 			}
 
+			// Docker removes a container's log with the container.
 			hasRange := since != "" || until != ""
-			f.History = hasRange && !f.Previous && f.Reference.Index < 0
+			f.History = hasRange && !f.Previous && f.Reference.Index < 0 && a.Dialect == client.DialectColloid
 
 			if f.Previous && (f.Follow || f.Reference.Index >= 0) {
 				return exit.Errorf(exit.Usage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")

@@ -63,7 +63,12 @@ func (f *Follower) keysWithHistory(status *api.Status) []string {
 
 // addRetained queues a request to each cell for the logs of each workload's removed instances.
 func (f *Follower) addRetained(status *api.Status) {
+	project, _ := f.app.LocalProject() // selecting the workloads has reported the error
 	for _, key := range f.keysWithHistory(status) {
+		if f.History && f.version == "" && project.File != nil && project.File.Defines(client.NameOf(key)) {
+			f.composeKeys = append(f.composeKeys, key)
+		}
+
 		cells, _ := f.Reference.FindPrevious(status, key) // find has reported an unknown cell
 		for _, r := range cells {
 			f.queued = append(f.queued, &source{replica: r, host: client.HostOf(status, r.Info.Cell), retained: true})

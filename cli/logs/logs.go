@@ -64,19 +64,20 @@ type Follower struct {
 	Until              int64  // Unix milliseconds, or 0
 	version            string // if set, only instances with this digest
 
-	app        *client.App
-	keys       []string // of the workloads
-	deployed   []string // the keys of all workloads in the cluster, when keys was last updated
-	name       string   // of the workload or project, for messages
-	streams    *client.Multiplexer
-	sources    map[client.Instance]*source
-	queued     []*source // see openRetained
-	events     chan logEvent
-	printer    logPrinter
-	chain      *chain // set if a replica was selected by index
-	haveExited bool   // at the last refresh, no container was going to write any more
-	failed     bool   // some replica's log was unavailable
-	said       string
+	app         *client.App
+	keys        []string // of the workloads
+	deployed    []string // the keys of all workloads in the cluster, when keys was last updated
+	composeKeys []string // those of keys that belong to the selected Compose file, if History is set
+	name        string   // of the workload or project, for messages
+	streams     *client.Multiplexer
+	sources     map[client.Instance]*source
+	queued      []*source // see openRetained
+	events      chan logEvent
+	printer     logPrinter
+	chain       *chain // set if a replica was selected by index
+	haveExited  bool   // at the last refresh, no container was going to write any more
+	failed      bool   // some replica's log was unavailable
+	said        string
 }
 
 // source is the log of one replica.
@@ -400,6 +401,10 @@ func (f *Follower) line(s *source, line attach.Line) {
 		s.seen++
 	}
 
+	if s.retained && slices.Contains(f.composeKeys, s.replica.Key) {
+		f.app.TalkOnce("warning: unlike Docker Compose, --since and --until include the containers that were replaced\n" +
+			"  For the present container alone, add --index 1.")
+	}
 	f.printer.line(s, line)
 }
 

@@ -215,7 +215,8 @@ func (p *planner) retry(st *Step) Result {
 
 	runsOnce := st.Spec.Job && st.Spec.Schedule == "" // a scheduled job has a next run
 	runHasFailed := runsOnce && w != nil && w.State == api.WorkloadFailed
-	if p.goal.RestoresData || (!runHasFailed && !p.view.Rollouts[st.Key].HasFailed) {
+	isRepeated := runsOnce && st.Reruns && w != nil && w.State == api.WorkloadEnded
+	if p.goal.RestoresData || (!runHasFailed && !isRepeated && !p.view.Rollouts[st.Key].HasFailed) {
 		return Unchanged
 	}
 

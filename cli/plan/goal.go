@@ -70,6 +70,7 @@ type Desired struct {
 	Base        [32]byte // the digest of a stored environment that Environment extends, or zero
 
 	Starts    bool // a service that has exited runs again
+	Reruns    bool // so does a job without a schedule that has completed
 	Recreates bool // the workload gets new containers, even if its definition stays
 
 	IsInspected bool // the image's configuration has been read, so Spec.ImageVolumes is complete

@@ -32,6 +32,10 @@ const lifecycleHelp = `
 Without arguments, the command acts on the Compose project in the working directory. It waits for the containers of
 Compose services, unless you pass --wait=false.`
 
+const containerHelp = `
+
+A container's name from the Compose file, or from "colloid moved", means only that container.`
+
 // enabledServices returns the keys of the selected project's deployed services that an action suits. As in Docker Compose, that
 // leaves out the services of other profiles.
 func enabledServices(s *client.Session, action plan.Action) ([]string, error) {
@@ -155,9 +159,23 @@ func suits(action plan.Action, spec *workload.Spec) bool {
 }
 
 // act stops, starts or restarts the named workloads and projects.
-func act(ctx context.Context, a *client.App, action plan.Action, names []string, wait deploy.WaitFlags) error {
+func act(ctx context.Context, a *client.App, action plan.Action, arguments []string, wait deploy.WaitFlags) error {
 	return a.With(func(s *client.Session) error {
-		keys, err := expandProjects(s, names, action)
+		t, err := findTargets(s, action, arguments)
+		if err != nil {
+			return err
+		}
+
+		for _, replica := range t.replicas {
+			if err := restartReplica(ctx, a, replica, wait); err != nil {
+				return err
+			}
+		}
+		if len(t.replicas) > 0 && len(t.names) == 0 {
+			return nil
+		}
+
+		keys, err := expandProjects(s, t.names, action)
 		if err != nil {
 			return err
 		}
@@ -166,7 +184,7 @@ func act(ctx context.Context, a *client.App, action plan.Action, names []string,
 			return stop(ctx, s, action, keys, wait)
 		}
 
-		keys, err = selectToRun(s, action, names, keys)
+		keys, err = selectToRun(s, action, t, keys)
 		if err != nil || len(keys) == 0 {
 			return err
 		}
@@ -177,8 +195,8 @@ func act(ctx context.Context, a *client.App, action plan.Action, names []string,
 	})
 }
 
-// selectToRun returns the workloads on which a start or a restart acts. keys are those that its names have selected.
-func selectToRun(s *client.Session, action plan.Action, names, keys []string) ([]string, error) {
+// selectToRun returns the workloads on which a start or a restart acts. keys are those that its targets have selected.
+func selectToRun(s *client.Session, action plan.Action, t lifecycleTargets, keys []string) ([]string, error) {
 	registers, err := s.ReadAll()
 	if err != nil {
 		return nil, err
@@ -186,7 +204,7 @@ func selectToRun(s *client.Session, action plan.Action, names, keys []string) ([
 
 	specs := registers.Specs()
 	if action == plan.Start {
-		keys = withStoppedDependencies(s.App, specs, keys)
+		keys = withStoppedDependencies(s.App, specs, keys, t.alone)
 	}
 
 	var present, down []string
@@ -203,7 +221,9 @@ func selectToRun(s *client.Session, action plan.Action, names, keys []string) ([
 	const skipped = "no container exists for %s since `colloid down`\n  To create containers, run `colloid up -d`."
 	switch {
 	case len(down) == 0:
-	case action == plan.Start && len(names) > 0:
+	case slices.ContainsFunc(down, func(key string) bool { return slices.Contains(t.alone, key) }):
+		return nil, exit.Errorf(exit.Failed, skipped, namesOf(down))
+	case action == plan.Start && len(t.names) > 0:
 		s.App.Talk("warning: unlike Docker Compose, this command replaces the containers that `colloid down` has removed: %s", namesOf(down))
 		return keys, nil
 	case action == plan.Start && len(present) == 0:
@@ -215,8 +235,9 @@ func selectToRun(s *client.Session, action plan.Action, names, keys []string) ([
 }
 
 // withStoppedDependencies adds the stopped services of the same project on which some Compose services depend, directly or not.
-func withStoppedDependencies(a *client.App, specs map[string]*workload.Spec, keys []string) []string {
-	needed := slices.Clone(keys)
+// It adds none for the keys in alone.
+func withStoppedDependencies(a *client.App, specs map[string]*workload.Spec, keys, alone []string) []string {
+	needed := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(alone, key) })
 	for i := 0; i < len(needed); i++ {
 		spec := specs[needed[i]]
 		if spec == nil || !spec.DockerCompatible {
@@ -232,7 +253,7 @@ func withStoppedDependencies(a *client.App, specs map[string]*workload.Spec, key
 			}
 
 			needed = append(needed, key)
-			if specs[key].StoppedReplicas > 0 {
+			if specs[key].StoppedReplicas > 0 && !slices.Contains(keys, key) {
 				keys = append(keys, key)
 			}
 		}
@@ -247,7 +268,7 @@ func StopCommand(a *client.App) *cobra.Command {
 		Use:   "stop [SERVICE|PROJECT...]",
 		Short: "Stop services, and keep their containers",
 		Long: `Scales the workloads to 0 and remembers their number of replicas for "colloid start". The next "colloid up" of
-their file starts them too. A Compose service stops once the services that depend on it have exited.` + lifecycleHelp,
+their file starts them too. A Compose service stops once the services that depend on it have exited.` + containerHelp + lifecycleHelp,
 		Example: "  colloid stop shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			return act(command.Context(), a, plan.Stop, names, wait)
@@ -284,7 +305,7 @@ func StartCommand(a *client.App) *cobra.Command {
 		Short: "Start services that were stopped",
 		Long: `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again,
 and so does a job that has failed, or a stopped job of a Compose file. A Compose service's stopped dependencies start too.
-After "colloid down", a service starts only if you name it or its project.` + lifecycleHelp,
+After "colloid down", a service starts only if you name it or its project.` + containerHelp + lifecycleHelp,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			return act(command.Context(), a, plan.Start, names, wait)
@@ -304,7 +325,7 @@ restart a workload whose update has stalled. A Compose service keeps its contain
 stops before the new one starts. After "colloid down", the service has no container, and is skipped.
 
 With WORKLOAD/INDEX, the command stops that one replica gracefully and starts it again on the same host. Nothing
-replaces the replica in the meantime. Host policy must allow this, as for "colloid exec".` + lifecycleHelp,
+replaces the replica in the meantime. Host policy must allow this, as for "colloid exec".` + containerHelp + lifecycleHelp,
 		Example: "  colloid restart web --wait\n  colloid restart web/1",
 		RunE: func(command *cobra.Command, names []string) error {
 			if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/@") }) {

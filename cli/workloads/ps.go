@@ -92,7 +92,16 @@ func (f psFlags) list(s *client.Session, names []string) error {
 		return err
 	}
 
-	rows, err := f.rows(a, status)
+	specs, err := f.specs(s, status)
+	if err != nil {
+		return err
+	}
+
+	rows, err := f.rows(a, status, specs)
+	if a.Dialect == client.DialectCompose {
+		rows = withDockerNames(a, rows, specs)
+	}
+
 	switch {
 	case err != nil:
 		return err
@@ -102,7 +111,7 @@ func (f psFlags) list(s *client.Session, names []string) error {
 		f.printNames(a, rows)
 		return nil
 	case f.composeFormat == "json":
-		return printContainers(s, rows)
+		return printContainers(a, rows, specs)
 	}
 
 	err = printInstances(a.Output, rows)
@@ -138,10 +147,26 @@ func (f psFlags) selected(s *client.Session, names []string) (*api.Status, error
 	return status, err
 }
 
-func (f psFlags) rows(a *client.App, status *api.Status) ([]instanceRow, error) {
+// specs returns the workloads' specs by key. A plain `colloid ps` reads none, because it must work while hosts disagree on them.
+func (f psFlags) specs(s *client.Session, status *api.Status) (map[string]*workload.Spec, error) {
+	hasStopped := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Stopped })
+	showsStopped := hasStopped && (f.all || len(f.states) > 0)
+	if !showsStopped && f.composeFormat != "json" && s.App.Dialect == client.DialectColloid {
+		return nil, nil
+	}
+
+	registers, err := s.ReadAll()
+	if err != nil {
+		return nil, err
+	}
+	return registers.Specs(), nil
+}
+
+func (f psFlags) rows(a *client.App, status *api.Status, specs map[string]*workload.Spec) ([]instanceRow, error) {
 	rows := replicaRows(status, status.Workloads...)
 	for _, w := range status.Workloads {
-		if w.Stopped && len(w.Instances) == 0 {
+		isDown := specs[w.Key] != nil && specs[w.Key].Down // it has no container
+		if w.Stopped && len(w.Instances) == 0 && !isDown {
 			r := client.Replica{Key: w.Key, Info: api.InstanceInfo{State: stateStopped}}
 			rows = append(rows, instanceRow{Name: r.Name(), Workload: w.Key, Image: w.Image, Current: true, InstanceInfo: r.Info})
 		}

@@ -125,14 +125,8 @@ type publisher struct {
 	Protocol                  string
 }
 
-func printContainers(s *client.Session, rows []instanceRow) error {
-	registers, err := s.ReadAll()
-	if err != nil {
-		return err
-	}
-
-	specs := registers.Specs()
-	encoder := json.NewEncoder(s.App.Output)
+func printContainers(a *client.App, rows []instanceRow, specs map[string]*workload.Spec) error {
+	encoder := json.NewEncoder(a.Output)
 	encoder.SetEscapeHTML(false)
 
 	for _, r := range rows {

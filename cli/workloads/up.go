@@ -125,6 +125,7 @@ func (f *upFlags) adjust(p *placedProject, all []draft) error {
 		d.Recreates = f.recreateDependencies
 		if isNamed(p.Project, d.Name(), f.files.compose.Services) {
 			d.Recreates = f.recreate
+			d.Reruns = d.Starts && len(f.files.compose.Services) > 0
 			f.logs.Names = append(f.logs.Names, d.Key)
 		}
 		if f.noStart && !runs(d.Name()) {

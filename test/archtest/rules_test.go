@@ -94,7 +94,7 @@ var layers = [][]string{
 	{"cli/contexts", "cli/host", "cli/instances", "cli/movedcmd", "cli/network", "cli/volumecmd"},
 	{"cli/images"},
 	{"cli/workloads", "cli/security"},
-	{"cli/backups", "cli/cluster"},
+	{"cli/backups", "cli/cluster", "cli/dockercmd"},
 	{"cli/restore"},
 	{"cli/provision"},
 	{"cli"},

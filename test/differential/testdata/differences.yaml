@@ -11,7 +11,7 @@ exit 1 without restart:
 up repeats an unchanged service that has completed:
   result: intended
   colloid: "no"
-  text: It runs again when it changes, and with `colloid restart`
+  text: It runs again when it changes, when `up` names it, and with `colloid restart`
 service_healthy of a service that is unchecked, with required true:
   result: intended
   colloid: "yes"
@@ -268,10 +268,6 @@ logs after down:
   result: intended
   colloid: "yes"
   text: "The project stays in the cluster, and shows its last logs until the next `up`"
-ps -a after down:
-  result: intended
-  colloid: "yes"
-  text: "The project stays in the cluster, so its services are listed as exited"
 line 14, down --remove-orphans --volumes:
   result: refused
   colloid: "exit 2 [db proxy web] extra"

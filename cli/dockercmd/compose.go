@@ -1,0 +1,196 @@
+package dockercmd
+
+import (
+	"cmp"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/moved"
+	"colloid.net/internal/cmdline"
+)
+
+// identity is what can be told about the project that Docker Compose would select.
+type identity struct {
+	name      string // "" if it cannot be told
+	directory string
+	isAbove   bool // the Compose file is in a parent of the working directory, where Colloid would not look
+}
+
+// composeCommands are the commands of Docker Compose that the CLI has with the same meaning, or refuses by itself.
+const composeCommands = "attach bridge build commit config cp create down exec export kill logs pause port ps publish pull push " +
+	"restart rm run scale start stats stop unpause up version wait watch"
+
+// otherComposeCommands has the remedies for the commands of Docker Compose whose names mean something else in the CLI.
+var otherComposeCommands = map[string]string{
+	"events":  "Use `colloid events`.",
+	"images":  "Use `colloid ps`, which shows the image of each container.",
+	"top":     "Use `colloid stats`, or run ps with `colloid exec`.",
+	"volumes": "Use `colloid volumes`.",
+}
+
+func (r *router) compose(engine moved.EngineFlags, arguments []string) []step {
+	var f client.ProjectFlags
+	line := commandLine{FlagSet: newFlags()}
+	line.StringArrayVarP(&f.Files, "file", "f", nil, "")
+	line.StringVarP(&f.Name, "project-name", "p", "", "")
+	line.StringArrayVar(&f.EnvFiles, "env-file", nil, "")
+	line.StringVar(&f.Directory, "project-directory", "", "")
+	line.StringVarP(&engine.Host, "host", "H", engine.Host, "")
+	line.StringVarP(&engine.Context, "context", "c", engine.Context, "")
+	addFlags(line.FlagSet, "profile= ansi= progress= parallel= no-ansi compatibility dry-run all-resources verbose h,help v,version")
+
+	// After an unknown flag, the project is still that of the flags so far.
+	unknown := line.Parse(arguments)
+	command := line.Arg(0)
+	r.list = r.list.On(engine.Engine(r.getenv))
+
+	isAboutCompose := (unknown == nil && command == "") || command == "help" || line.isSet("help") || line.isSet("version")
+	switch {
+	case len(r.list) == 0 || isAboutCompose || (command == "version" && r.hasCompose):
+		return r.unchanged()
+	case command == "ls":
+		return []step{toDocker{r.arguments, "this list lacks the projects that have moved to Colloid; see `colloid ls`"}}
+	}
+
+	id := r.identify(f)
+	project := r.list.Project(id.name)
+	if id.name == "" {
+		project = r.list.InDirectory(id.directory)
+	}
+
+	switch {
+	case project == nil:
+		return r.unchanged()
+	case unknown != nil:
+		return refuse("project %s has moved to Colloid, which cannot take these flags: %v", project.Name, unknown)
+	case !slices.Contains(strings.Fields(composeCommands), command):
+		return refuse("project %s has moved to Colloid, which does not support docker compose %s\n  %s", project.Name, command,
+			cmp.Or(otherComposeCommands[command], "See `colloid --help`."))
+	}
+	return []step{composeStep(line, project, id)}
+}
+
+// composeStep returns the step that runs a command of Docker Compose on a moved project.
+func composeStep(line commandLine, project *moved.Project, id identity) step {
+	flags := line.repeat("file", "project-name", "env-file", "project-directory", "profile", "ansi", "progress", "parallel",
+		"no-ansi", "compatibility", "dry-run", "all-resources", "verbose")
+	if id.isAbove {
+		flags = append(flags, "--project-directory="+id.directory)
+	}
+
+	command, arguments := line.Arg(0), line.Args()[1:]
+	if command == "version" {
+		flags = nil
+	}
+
+	run := toColloid{dialect: client.DialectCompose, arguments: slices.Concat([]string{command}, flags, arguments)}
+	if command == "down" && deletesVolumes(arguments) {
+		return withoutOldVolumes{run, project}
+	}
+	return run
+}
+
+func deletesVolumes(arguments []string) bool {
+	down := commandLine{FlagSet: newFlags()}
+	down.SetInterspersed(true)
+	down.ParseErrorsAllowlist.UnknownFlags = true
+	addFlags(down.FlagSet, "v,volumes h,help")
+
+	_ = down.Parse(arguments) // the CLI reports it
+	return down.isSet("volumes")
+}
+
+// withoutOldVolumes runs a step only once Docker has none of a project's volumes. Until then, `docker compose down -v` may well
+// be meant to clean up Docker's copy.
+type withoutOldVolumes struct {
+	step
+	project *moved.Project
+}
+
+func (s withoutOldVolumes) run(r *runner) error {
+	var old []string
+	if r.hasDocker() && len(s.project.Volumes) > 0 {
+		text, err := r.askDocker("--host="+cmp.Or(s.project.Engine, moved.DefaultEngine), "volume", "ls", "--quiet")
+		if err != nil {
+			return exit.Errorf(exit.Failed, "nothing was deleted, because Docker cannot say whether it has the old volumes of %s\n%s",
+				s.project.Name, s.deleteCurrent())
+		}
+		old = slices.DeleteFunc(strings.Fields(text), func(name string) bool { return !slices.Contains(s.project.Volumes, name) })
+	}
+
+	if len(old) == 0 {
+		return s.step.run(r)
+	}
+	return exit.Errorf(exit.Usage, "nothing was deleted, because project %s has moved to Colloid, and its volumes exist twice\n"+
+		"  To delete Docker's old copy, run `%s`.\n%s", s.project.Name, cmdline.Format("%s volume rm %s", r.dockerName(), old), s.deleteCurrent())
+}
+
+func (s withoutOldVolumes) deleteCurrent() string {
+	return "  To delete the current data, run `colloid down --volumes` in " + s.project.Directory + "."
+}
+
+// identify returns the project that Docker Compose would select. It reads any file that Compose would, because it takes only a name.
+func identify(environment client.Environment, f client.ProjectFlags) identity {
+	id := identity{name: f.Name, directory: f.Directory}
+	files := f.Files
+	if len(files) == 0 {
+		files = filepath.SplitList(environment.Variable("COMPOSE_FILE"))
+	}
+
+	switch {
+	case f.Directory != "":
+	case len(files) > 0:
+		id.directory = filepath.Dir(files[0])
+	default:
+		id.directory, id.isAbove = findDirectory()
+	}
+
+	id.name = cmp.Or(id.name, environment.Variable("COMPOSE_PROJECT_NAME"))
+	if id.name != "" {
+		return id
+	}
+
+	// What is read from a pipe would be missing for the program that gets the command.
+	if slices.ContainsFunc(slices.Concat(files, f.EnvFiles), isPipe) {
+		id.directory = cmp.Or(f.Directory, ".")
+		return id
+	}
+
+	o := compose.Options{Files: f.Files, Directory: f.Directory, EnvFiles: f.EnvFiles}
+	if id.isAbove {
+		o.Directory = id.directory
+	}
+
+	environment.Errors = io.Discard
+	project, _ := (&client.App{Environment: environment}).FindProject(o, []string{"/"}) // the directory decides then
+	id.name = project.Spelling
+	return id
+}
+
+func isPipe(path string) bool {
+	info, err := os.Stat(path)
+	return path == "-" || (err == nil && info.Mode()&os.ModeNamedPipe != 0)
+}
+
+// findDirectory returns the nearest directory with a Compose file, from the working directory up, or else the working directory.
+func findDirectory() (directory string, isAbove bool) {
+	start, err := os.Getwd()
+	if err != nil {
+		return ".", false
+	}
+
+	for directory := start; ; directory = filepath.Dir(directory) {
+		if compose.HasDefaultFile(directory) {
+			return directory, directory != start
+		}
+		if directory == filepath.Dir(directory) {
+			return start, false
+		}
+	}
+}

@@ -1,0 +1,128 @@
+package workloads
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/moved"
+	"colloid.net/cli/plan"
+	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
+)
+
+// lifecycleTargets are the arguments of stop, start or restart, with the names of containers resolved.
+type lifecycleTargets struct {
+	names    []string // of projects and whole workloads
+	alone    []string // those of names that stand for containers, which start no dependency
+	replicas []string // references to single replicas
+}
+
+// findTargets resolves the names of containers. Only a restart can act on some of a service's containers.
+func findTargets(s *client.Session, action plan.Action, arguments []string) (t lifecycleTargets, err error) {
+	var containers []client.Container
+	for _, argument := range arguments {
+		c, err := s.FindContainer(argument, client.ProjectFirst)
+		switch {
+		case err != nil:
+			return t, err
+		case c == nil:
+			t.names = append(t.names, argument)
+		case !slices.Contains(containers, *c):
+			containers = append(containers, *c)
+		}
+	}
+
+	for _, c := range containers {
+		named := slices.DeleteFunc(slices.Clone(containers), func(other client.Container) bool { return other.Key != c.Key })
+		switch {
+		case len(named) >= c.Replicas:
+			t.names = append(t.names, c.Key)
+			t.alone = append(t.alone, c.Key)
+		case action == plan.Restart:
+			t.replicas = append(t.replicas, c.Reference())
+		default:
+			name := client.NameOf(c.Key)
+			return t, exit.Errorf(exit.Usage, "%s is one of %d containers of %s, which stop and start only together\n"+
+				"  Name all of them, or change their number with `%s`.", c.Name, c.Replicas, name, cmdline.Format("colloid scale %s=NUMBER", name))
+		}
+	}
+	return t, nil
+}
+
+// ContainerState describes a container of a moved project in Docker's terms.
+type ContainerState struct {
+	Name, Image string
+	State       string // such as running or exited
+	Health      string // "" unless it runs and has a health check
+	Status      string // as in `docker ps`
+	Ports       string // as in `docker ps`
+}
+
+// IsUp reports whether `docker ps` lists the container without --all.
+func (c ContainerState) IsUp() bool {
+	return c.State == dockerRunning || c.State == dockerPaused || c.State == dockerRestarting
+}
+
+// ContainerStates returns the states of the listed containers. It leaves out those that do not exist, as after `colloid down`.
+func ContainerStates(s *client.Session, list moved.List) (all []ContainerState, err error) {
+	status, err := s.Status()
+	if err != nil {
+		return nil, err
+	}
+	registers, err := s.ReadAll()
+	if err != nil {
+		return nil, err
+	}
+
+	specs := registers.Specs()
+	rows, _ := psFlags{all: true}.rows(s.App, status, specs) // it fails only for an unknown host
+	for _, project := range list {
+		for _, listed := range project.Containers {
+			at := slices.IndexFunc(rows, func(r instanceRow) bool { return r.is(project, listed, specs[r.Workload]) })
+			if at < 0 {
+				continue
+			}
+
+			r := rows[at]
+			c := container{State: r.dockerState()}
+			c.addDefinition(specs[r.Workload])
+			all = append(all, ContainerState{
+				Name: listed.Name, Image: specs[r.Workload].Image, State: c.State, Health: r.dockerHealth(), Status: r.dockerStatus(),
+				Ports: c.Ports,
+			})
+		}
+	}
+	return all, nil
+}
+
+// is reports whether a row stands for a listed container. spec is that of the row's workload, or nil.
+func (r instanceRow) is(project moved.Project, c moved.Container, spec *workload.Spec) bool {
+	if spec == nil || spec.WrittenProject() != project.Name {
+		return false
+	}
+
+	name := compose.NativeName(spec.Project + "-" + c.Service)
+	if r.State == stateStopped { // one row stands for all replicas
+		return strings.HasPrefix(r.Name, name+"/") && c.Number <= max(1, int(spec.StoppedReplicas))
+	}
+	return r.Name == fmt.Sprintf("%s/%d", name, c.Number-1)
+}
+
+// withDockerNames calls the listed containers by their names, which the command docker accepts.
+func withDockerNames(a *client.App, rows []instanceRow, specs map[string]*workload.Spec) []instanceRow {
+	list, _ := moved.Read(a.Variable) // the command has come here through that list
+	for _, project := range list {
+		for _, c := range project.Containers {
+			for i, r := range rows {
+				if r.is(project, c, specs[r.Workload]) {
+					rows[i].Name = c.Name
+				}
+			}
+		}
+	}
+	return rows
+}
