@@ -159,7 +159,8 @@ func (s *sender) countAttributes(file *os.File) {
 
 	for name := range strings.SplitSeq(string(names[:max(size, 0)]), "\x00") {
 		isACL := strings.HasPrefix(name, "system.posix_acl_")
-		if isACL || strings.HasPrefix(name, "user.") || name == "security.capability" {
+		isUsers := strings.HasPrefix(name, "user.") && !strings.HasPrefix(name, "user.colloid.") // a first copy marks its volume
+		if isACL || isUsers || name == "security.capability" {
 			special = true
 		}
 	}
