@@ -66,11 +66,13 @@ func TestUpRunsANamedJobAgain(t *testing.T) {
 		}
 	})
 
-	first := h.hosts.Held("job.shop-web").Generation
 	h.expect("up -d db", exit.OK, "shop-web unchanged")
-	h.expect("up -d web", exit.OK)
-	if h.hosts.Held("job.shop-web").Generation == first {
-		t.Error("the job does not run again")
+	for _, line := range []string{"up -d web", "start shop-web-1"} {
+		before := h.hosts.Held("job.shop-web").Generation
+		h.expect(line, exit.OK)
+		if h.hosts.Held("job.shop-web").Generation == before {
+			t.Errorf("after %s, the job does not run again", line)
+		}
 	}
 }
 

@@ -48,7 +48,7 @@ func (r *router) compose(engine moved.EngineFlags, arguments []string) []step {
 	// After an unknown flag, the project is still that of the flags so far.
 	unknown := line.Parse(arguments)
 	command := line.Arg(0)
-	r.list = r.list.On(engine.Engine(r.getenv))
+	r.list = r.list.On(engine.Engine(r.environment.Variable))
 
 	isAboutCompose := (unknown == nil && command == "") || command == "help" || line.isSet("help") || line.isSet("version")
 	switch {
@@ -58,13 +58,15 @@ func (r *router) compose(engine moved.EngineFlags, arguments []string) []step {
 		return []step{toDocker{r.arguments, "this list lacks the projects that have moved to Colloid; see `colloid ls`"}}
 	}
 
-	id := r.identify(f)
+	id := identify(r.environment, f)
 	project := r.list.Project(id.name)
 	if id.name == "" {
 		project = r.list.InDirectory(id.directory)
 	}
 
 	switch {
+	case project == nil && slices.Contains([]string{"up", "run", "create"}, command):
+		return r.refuseMentions("run", mentionsOf(r.environment, f, id))
 	case project == nil:
 		return r.unchanged()
 	case unknown != nil:
@@ -90,8 +92,11 @@ func composeStep(line commandLine, project *moved.Project, id identity) step {
 	}
 
 	run := toColloid{dialect: client.DialectCompose, arguments: slices.Concat([]string{command}, flags, arguments)}
-	if command == "down" && deletesVolumes(arguments) {
+	switch {
+	case command == "down" && deletesVolumes(arguments):
 		return withoutOldVolumes{run, project}
+	case command == "pull":
+		return pullInDocker{run, project}
 	}
 	return run
 }
@@ -135,13 +140,10 @@ func (s withoutOldVolumes) deleteCurrent() string {
 	return "  To delete the current data, run `colloid down --volumes` in " + s.project.Directory + "."
 }
 
-// identify returns the project that Docker Compose would select. It reads any file that Compose would, because it takes only a name.
+// identify returns the project that Docker Compose would select.
 func identify(environment client.Environment, f client.ProjectFlags) identity {
 	id := identity{name: f.Name, directory: f.Directory}
-	files := f.Files
-	if len(files) == 0 {
-		files = filepath.SplitList(environment.Variable("COMPOSE_FILE"))
-	}
+	files := filesOf(environment, f)
 
 	switch {
 	case f.Directory != "":
@@ -156,26 +158,69 @@ func identify(environment client.Environment, f client.ProjectFlags) identity {
 		return id
 	}
 
-	// What is read from a pipe would be missing for the program that gets the command.
-	if slices.ContainsFunc(slices.Concat(files, f.EnvFiles), isPipe) {
+	if readsPipe(environment, f) {
 		id.directory = cmp.Or(f.Directory, ".")
-		return id
+	}
+	if file := load(environment, f, id); file != nil {
+		id.name = file.Spelling
+	}
+	return id
+}
+
+// mentionsOf returns the volumes and containers that a project of Docker uses in any profile. Its file may call a volume of a
+// moved project external.
+func mentionsOf(environment client.Environment, f client.ProjectFlags, id identity) (m mentions) {
+	f.Profiles = []string{"*"}
+	file := load(environment, f, id)
+	if file == nil {
+		return m
 	}
 
-	o := compose.Options{Files: f.Files, Directory: f.Directory, EnvFiles: f.EnvFiles}
+	for _, volume := range file.Model().Volumes {
+		m.volumes = append(m.volumes, volume.Name)
+	}
+	for _, service := range file.Model().Services {
+		for _, source := range append(service.VolumesFrom, service.NetworkMode) {
+			if rest, isContainer := strings.CutPrefix(source, "container:"); isContainer {
+				name, _, _ := strings.Cut(rest, ":")
+				m.containers = append(m.containers, name)
+			}
+		}
+	}
+	return m
+}
+
+// load returns a project of which only the names may be used, or nil. It reads any file that Docker Compose would.
+func load(environment client.Environment, f client.ProjectFlags, id identity) *compose.Project {
+	if readsPipe(environment, f) {
+		return nil
+	}
+
+	o := compose.Options{Files: f.Files, Name: f.Name, Directory: f.Directory, EnvFiles: f.EnvFiles, Profiles: f.Profiles}
 	if id.isAbove {
 		o.Directory = id.directory
 	}
 
 	environment.Errors = io.Discard
-	project, _ := (&client.App{Environment: environment}).FindProject(o, []string{"/"}) // the directory decides then
-	id.name = project.Spelling
-	return id
+	project, _ := (&client.App{Environment: environment}).FindProject(o, []string{"/"}) // the program that gets the command reports it
+	return project.File
+}
+
+func filesOf(environment client.Environment, f client.ProjectFlags) []string {
+	if len(f.Files) > 0 {
+		return f.Files
+	}
+	return filepath.SplitList(environment.Variable("COMPOSE_FILE"))
+}
+
+// readsPipe reports whether loading a project would take input away from the program that gets the command.
+func readsPipe(environment client.Environment, f client.ProjectFlags) bool {
+	return slices.ContainsFunc(slices.Concat(filesOf(environment, f), f.EnvFiles), isPipe)
 }
 
 func isPipe(path string) bool {
 	info, err := os.Stat(path)
-	return path == "-" || (err == nil && info.Mode()&os.ModeNamedPipe != 0)
+	return path == "-" || (err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0)
 }
 
 // findDirectory returns the nearest directory with a Compose file, from the working directory up, or else the working directory.

@@ -16,6 +16,8 @@ import (
 	"colloid.net/ipc/operator"
 )
 
+const docker builder.Builder = "docker"
+
 // imageChange runs a command of Docker that gives names to images, and then sends the cluster those that a moved service has.
 // Under Docker, the next `up` would use them.
 type imageChange struct {
@@ -164,7 +166,7 @@ func (r *runner) send(a *client.App, name string, users map[string]*workload.Spe
 	pushed := map[string]*operator.Resolved{} // by the name in the cluster
 	push := func(as string) (err error) {
 		if pushed[as] == nil {
-			pushed[as], err = images.Push(r.ctx, a, []builder.Builder{"docker"}, name, as)
+			pushed[as], err = images.Push(r.ctx, a, []builder.Builder{docker}, name, as)
 		}
 		return err
 	}
@@ -173,13 +175,20 @@ func (r *runner) send(a *client.App, name string, users map[string]*workload.Spe
 		return push(name)
 	}
 
+	digests, _ := docker.Digests(r.ctx, name) // the push reports a problem with Docker
 	for _, key := range slices.Sorted(maps.Keys(users)) {
 		spec := users[key]
+		next := a.NextImage(client.NameOf(key), spec.Image)
+
+		// A push gives an image another digest than its registry has, which would restart the service for nothing.
+		if hasDigest(digests, client.ImageDigest(spec)) {
+			next.Forget()
+			continue
+		}
+
 		if err := push(spec.Image); err != nil {
 			return err
 		}
-
-		next := a.NextImage(client.NameOf(key), spec.Image)
 		if pushed[spec.Image].Digest == client.ImageDigest(spec) {
 			next.Forget()
 			continue
@@ -191,4 +200,48 @@ func (r *runner) send(a *client.App, name string, users map[string]*workload.Spe
 		a.Talk("%s gets this image when you next run `docker compose up`", client.NameOf(key))
 	}
 	return nil
+}
+
+func hasDigest(references []string, digest string) bool {
+	return slices.ContainsFunc(references, func(reference string) bool { return strings.HasSuffix(reference, "@"+digest) })
+}
+
+// pullInDocker runs a pull of a moved project, and then updates Docker's own copies of the new images. Otherwise `docker run`
+// would go on using the old ones. Docker pulls an image that it lacks by itself.
+type pullInDocker struct {
+	step
+	project *moved.Project
+}
+
+func (s pullInDocker) run(r *runner) error {
+	if err := s.step.run(r); err != nil || !r.hasDocker() {
+		return err
+	}
+
+	pulled := map[string]string{} // digests by name
+	err := r.with(func(session *client.Session) error {
+		registers, err := session.ReadAll()
+		if err != nil {
+			return err
+		}
+
+		for key, spec := range registers.Specs() {
+			next := session.App.NextImage(client.NameOf(key), spec.Image).Load()
+			if spec.WrittenProject() == s.project.Name && next != nil && !next.Loaded {
+				pulled[spec.Image] = next.Digest
+			}
+		}
+		return nil
+	})
+
+	for _, name := range slices.Sorted(maps.Keys(pulled)) {
+		digests, absent := docker.Digests(r.ctx, name)
+		if absent != nil || hasDigest(digests, pulled[name]) {
+			continue
+		}
+		if _, err := r.askDocker("pull", "--quiet", name); err != nil {
+			r.warn("Docker keeps its old %s, which `docker run` would use", name)
+		}
+	}
+	return err
 }

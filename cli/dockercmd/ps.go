@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/moved"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/cmdline"
 )
 
 // listing answers `docker ps` with the containers of both Docker and Colloid.
@@ -134,7 +135,8 @@ func (l listing) dockerRows(r *runner) (rows [][]string, err error) {
 		if _, listed := l.list.Container(name); listed == nil {
 			rows = append(rows, row[:len(psFields)])
 		} else if state == "running" {
-			r.warn("Docker runs a container %s too, although that name has moved to Colloid\n  Stop it with `docker stop %s`.", name, id)
+			r.warn("Docker runs a container %s too, although that name has moved to Colloid\n  Stop it with `%s`.", name,
+				cmdline.Format("docker stop %s", id))
 		}
 	}
 	return rows, err

@@ -38,10 +38,8 @@ type refusal struct{ err error }
 // router decides where a command line goes. It asks neither Docker nor the cluster, so that a listed name never reaches
 // Docker, whatever has happened to either.
 type router struct {
-	list   moved.List
-	getenv func(string) string
-	// identify returns the Compose project that some flags select.
-	identify func(client.ProjectFlags) identity
+	list        moved.List
+	environment client.Environment
 	// docker is how advice calls Docker's own program.
 	docker     string
 	hasCompose bool // Docker's program for the command line is installed
@@ -54,7 +52,7 @@ type router struct {
 func (r *router) route(program string, arguments []string) []step {
 	r.arguments = arguments
 	if program == "docker-compose" {
-		if r.getenv("DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND") != "" { // Docker's own program runs it as a plugin
+		if r.environment.Variable("DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND") != "" { // Docker's own program runs it as a plugin
 			return r.unchanged()
 		}
 		return r.compose(moved.EngineFlags{}, arguments)
@@ -76,7 +74,7 @@ func (r *router) route(program string, arguments []string) []step {
 		return r.compose(engine, words[1:])
 	}
 
-	r.list = r.list.On(engine.Engine(r.getenv))
+	r.list = r.list.On(engine.Engine(r.environment.Variable))
 	if len(r.list) == 0 {
 		return r.unchanged()
 	}

@@ -26,10 +26,9 @@ func newRouter(album string, variables map[string]string) *router {
 			Name: "forge", Directory: "/srv/forge", Engine: moved.DefaultEngine,
 			Containers: []moved.Container{{Name: "forge", Service: "server", Number: 1}},
 		}},
-		getenv:     getenv,
-		identify:   func(f client.ProjectFlags) identity { return identify(client.Environment{Variable: getenv}, f) },
-		docker:     "/usr/bin/docker.distrib",
-		hasCompose: true,
+		environment: client.Environment{Variable: getenv},
+		docker:      "/usr/bin/docker.distrib",
+		hasCompose:  true,
 	}
 }
 
@@ -50,6 +49,8 @@ func describe(s step) string {
 		return "on a terminal, " + describe(s.step)
 	case withoutOldVolumes:
 		return "without old volumes, " + describe(s.step)
+	case pullInDocker:
+		return describe(s.step) + ", and in Docker"
 	case inspection:
 		return "inspect " + s.container.Name
 	case imageChange:
@@ -201,6 +202,8 @@ func TestComposeRoutes(t *testing.T) {
 		"by-env/compose.yaml":     "services: {db: {image: a}}",
 		"by-env/.env":             "COMPOSE_PROJECT_NAME=forge",
 		"other/compose.yaml":      "services: {db: {image: a, container_name: album_db}}",
+		"other/backup.yaml":       "services: {tar: {image: a, profiles: [b], volumes: [\"old:/d\"]}}\nvolumes: {old: {external: true, name: album_data}}",
+		"other/borrow.yaml":       "services: {tar: {image: a, volumes_from: [\"container:forge:ro\"]}}",
 		"other/invalid.yaml":      "services: [",
 	} {
 		path := filepath.Join(top, name)
@@ -214,8 +217,8 @@ func TestComposeRoutes(t *testing.T) {
 		{"album", "docker compose up -d", "colloid up -d"},
 		{"album", "docker-compose --profile a --ansi never logs -f db", "colloid logs --ansi=never --profile=a -f db"},
 		{"album/scripts", "docker compose exec db ls", "colloid exec --project-directory=" + album + " db ls"},
-		{".", "docker compose -f album/compose.yaml pull", "colloid pull --file=album/compose.yaml"},
-		{".", "docker compose --project-directory album pull", "colloid pull --project-directory=album"},
+		{".", "docker compose -f album/compose.yaml pull", "colloid pull --file=album/compose.yaml, and in Docker"},
+		{".", "docker compose --project-directory album pull", "colloid pull --project-directory=album, and in Docker"},
 		{".", "docker compose -p album stop", "colloid stop --project-name=album"},
 		{"release-2", "docker compose up", "colloid up"},
 		{"by-env", "docker compose up", "colloid up"},
@@ -232,6 +235,9 @@ func TestComposeRoutes(t *testing.T) {
 		{"album", "docker compose version", "docker"},
 		{"album", "docker-compose --version", "docker"},
 		{"album", "DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND=docker docker-compose compose up", "docker"},
+		{"other", "docker compose -f backup.yaml -p b run tar", "refuse: volume album_data"},
+		{"other", "docker compose -f borrow.yaml up", "refuse: container forge"},
+		{"other", "docker compose -f backup.yaml down", "docker"},
 		{"album", "docker compose ls", "warn, docker"},
 
 		{"album", "docker compose down", "colloid down"},

@@ -50,8 +50,7 @@ func Main(ctx context.Context, program string, arguments []string, environment c
 	}
 
 	_, missing := moved.Program(program, r.Variable)
-	routes := &router{list: list, getenv: r.Variable, docker: r.dockerName(), hasCompose: missing == nil}
-	routes.identify = func(f client.ProjectFlags) identity { return identify(environment, f) }
+	routes := &router{list: list, environment: environment, docker: r.dockerName(), hasCompose: missing == nil}
 	steps := routes.route(program, arguments)
 
 	// Like Docker, go on with the other targets after a failure.

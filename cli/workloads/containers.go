@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 )
 
 // lifecycleTargets are the arguments of stop, start or restart, with the names of containers resolved.
@@ -51,6 +52,26 @@ func findTargets(s *client.Session, action plan.Action, arguments []string) (t l
 		}
 	}
 	return t, nil
+}
+
+// edits returns the edits of a start or a restart. As in Docker, starting the container of a completed job runs that job again.
+func (t lifecycleTargets) edits(s *client.Session, action plan.Action, keys []string) ([]plan.Edit, error) {
+	edits := plan.Edits(action, keys)
+	if len(t.alone) == 0 {
+		return edits, nil
+	}
+
+	status, err := s.Status()
+	if err != nil {
+		return nil, err
+	}
+	for i, edit := range edits {
+		w := client.FindWorkload(status, edit.Key)
+		if w != nil && w.State == api.WorkloadEnded && slices.Contains(t.alone, edit.Key) {
+			edits[i].Action = plan.Restart
+		}
+	}
+	return edits, nil
 }
 
 // ContainerState describes a container of a moved project in Docker's terms.

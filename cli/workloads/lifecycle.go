@@ -190,7 +190,12 @@ func act(ctx context.Context, a *client.App, action plan.Action, arguments []str
 		}
 
 		WarnOfLocalFiles(s, keys, nil)
-		_, err = deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(action, keys)}, deploy.Flags{Wait: wait})
+		edits, err := t.edits(s, action, keys)
+		if err != nil {
+			return err
+		}
+
+		_, err = deploy.Commit(ctx, s, plan.Goal{Edits: edits}, deploy.Flags{Wait: wait})
 		return err
 	})
 }
