@@ -128,19 +128,22 @@ func (d *Deployment) review(ctx context.Context, s *client.Session, goal plan.Go
 	}
 
 	filler := c.Filler(d.Sources, d.Wait.Timeout)
-	return c, filler, d.checkHosts(ctx, s, c.Steps, filler)
+	return c, filler, d.checkHosts(ctx, s, c.Steps, filler, goal.Force)
 }
 
 // checkHosts reports at once everything that the workloads still need from the hosts: their policy, and the data to import.
-func (d *Deployment) checkHosts(ctx context.Context, s *client.Session, steps []*plan.Step, filler *volumes.Filler) error {
+func (d *Deployment) checkHosts(ctx context.Context, s *client.Session, steps []*plan.Step, filler *volumes.Filler, force bool) error {
 	isBlocked := ReviewPolicy(ctx, s, steps)
 	if d.DryRun {
-		return nil
+		return filler.CheckSpace(ctx, s, force)
 	}
 
 	problems := filler.CheckImports(ctx, s)
 	if len(problems) > 0 {
 		return exit.Rejected(output.Group(problems...)...)
+	}
+	if err := filler.CheckSpace(ctx, s, force); err != nil {
+		return err
 	}
 
 	// Otherwise the workloads are written, and start as soon as the policy allows them.
@@ -162,7 +165,18 @@ func (c *Change) Filler(sources Sources, timeout time.Duration) *volumes.Filler 
 		fill := *sources[planned.Source]
 		fill.Group = planned.Group
 		fill.Use = planned.Use
+		fill.Storage = volumes.StorageOf(c.usersOf(planned.Group))
 		filler.Pending = append(filler.Pending, &fill)
 	}
 	return filler
+}
+
+// usersOf returns the planned specs that mount a volume of a group.
+func (c *Change) usersOf(group string) (specs []*workload.Spec) {
+	for _, st := range c.Steps {
+		if st.Spec.IsVolumeGroup(st.Key, group) {
+			specs = append(specs, st.Spec)
+		}
+	}
+	return specs
 }

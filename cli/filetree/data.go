@@ -39,6 +39,19 @@ type Entry struct {
 	SameAs string
 }
 
+// HasContent reports whether the entry is the first name of a regular file that is not empty.
+func (e Entry) HasContent() bool {
+	return e.Info.Mode().IsRegular() && e.SameAs == "" && e.Info.Size() > 0
+}
+
+// Version identifies the content of one file on this machine until the next boot. The zero value means that it is unknown.
+type Version [16]byte
+
+// IsGone reports whether an error means that a listed file has been removed or replaced.
+func IsGone(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, ErrChanged)
+}
+
 type inode struct{ device, number uint64 }
 
 // dataOf returns the data in an open directory or file that the caller has admitted.
@@ -96,9 +109,14 @@ func (p *Project) OpenData(directory string) (*Data, error) {
 
 // List returns the entries in lexical order, beginning with the root. It follows no link. Sockets are left out, because they
 // mean nothing without their process.
-func (d *Data) List() (entries []Entry, err error) {
+func (d *Data) List() ([]Entry, error) { return d.list(func(error) bool { return false }) }
+
+// ListLive is like List for a directory that may be in use. It leaves out the files that vanish meanwhile.
+func (d *Data) ListLive() ([]Entry, error) { return d.list(IsGone) }
+
+func (d *Data) list(ignores func(error) bool) (entries []Entry, err error) {
 	firstNames := map[inode]string{}
-	err = d.walk(".", func(e Entry) error {
+	err = d.walk(".", ignores, func(e Entry) error {
 		fullName := filepath.Join(d.Root, e.Name)
 		if e.Info.Mode()&fs.ModeDevice != 0 {
 			return fmt.Errorf("%s is a device node, which a volume cannot store", fullName)
@@ -117,7 +135,7 @@ func (d *Data) List() (entries []Entry, err error) {
 }
 
 // walk visits an entry and all below it. Unlike fs.WalkDir, it accepts names that are not UTF-8.
-func (d *Data) walk(name string, visit func(Entry) error) (err error) {
+func (d *Data) walk(name string, ignores func(error) bool, visit func(Entry) error) (err error) {
 	e := Entry{Name: name}
 	e.Info, err = d.directory.Lstat(d.pathOf(e))
 	switch {
@@ -143,7 +161,7 @@ func (d *Data) walk(name string, visit func(Entry) error) (err error) {
 		return err
 	}
 	for _, child := range children {
-		if err := d.walk(path.Join(name, child), visit); err != nil {
+		if err := d.walk(path.Join(name, child), ignores, visit); err != nil && !ignores(err) {
 			return err
 		}
 	}

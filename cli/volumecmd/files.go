@@ -72,7 +72,7 @@ workload stopped until another import or a restore succeeds.`,
 // fillCommand returns the command that `colloid apply --import-from` runs on the host with the data.
 func fillCommand(a *client.App) *cobra.Command {
 	var f volumes.Fill
-	var onlyCheck bool
+	var onlyCheck, onlyMeasure, isEarly bool
 	var timeout time.Duration
 
 	command := &cobra.Command{
@@ -85,11 +85,16 @@ func fillCommand(a *client.App) *cobra.Command {
 			if onlyCheck {
 				return f.CheckHere(a)
 			}
-			return f.RunHere(command.Context(), a, timeout)
+			if onlyMeasure {
+				return f.MeasureHere(a)
+			}
+			return f.RunHere(command.Context(), a, timeout, isEarly)
 		},
 	}
 
 	command.Flags().BoolVar(&onlyCheck, "check", false, "only look for the path")
+	command.Flags().BoolVar(&onlyMeasure, "measure", false, "only print the size of the path")
+	command.Flags().BoolVar(&isEarly, "early", false, "send files in advance while the path is in use, and create no volume")
 	command.Flags().StringArrayVar(&f.Import.Allowed, "allow-path", nil, "sensitive path that the operator has confirmed")
 	command.Flags().Var(timetext.Flag(&timeout, client.DefaultTimeout), "timeout", client.TimeoutUsage)
 	return command

@@ -27,6 +27,7 @@ type Fill struct {
 	Import Import // applies if IsOnHost
 	Group  string // as "colloid volumes" names it
 	plan.Use
+	Storage Storage
 
 	tree *localTree
 	err  error // from Scan
@@ -59,6 +60,7 @@ type Filler struct {
 	App     *client.App
 	Timeout time.Duration // for a volume to become available, and for its replication; 0 waits forever
 	Pending []*Fill
+	IsLive  bool    // the directories are in use until CopyEarly has returned
 	Filled  []*Fill // those whose files it has copied
 }
 
@@ -169,6 +171,11 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 
 // listVolumes selects a group, and returns the fingerprints of the volumes that exist in it.
 func (c *Client) listVolumes(group string) (map[string][]byte, error) {
+	reply, err := c.listGroup(group)
+	return reply.GetVolumes(), err
+}
+
+func (c *Client) listGroup(group string) (*volumepb.Reply, error) {
 	matches := slices.DeleteFunc(slices.Clone(c.status.Volumes), func(v api.VolumeStatus) bool { return v.Name != group })
 	switch {
 	case len(matches) == 0:
@@ -180,8 +187,7 @@ func (c *Client) listVolumes(group string) (map[string][]byte, error) {
 	}
 
 	c.VolumeStatus = matches[0]
-	reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_LIST})
-	return reply.GetVolumes(), err
+	return c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_LIST})
 }
 
 // Members returns the names of the volumes that have data in a group, such as db-0.
@@ -214,6 +220,8 @@ func (c *Client) fill(f *Fill) error {
 	switch {
 	case f.IsOnHost:
 		return c.fillFromHost(f)
+	case c.isEarly && f.err == nil:
+		return c.copyEarly(f, f.tree.data)
 	case f.IsMissing() && f.IsFile && f.IsNew:
 		return c.fillEmpty(f)
 	}
@@ -236,12 +244,9 @@ func (c *Client) copyTree(f *Fill) error {
 			"are reduced modulo 65536", name)
 	}
 
-	archive, feed := io.Pipe()
-	defer archive.Close()
-
-	go func() { feed.CloseWithError(f.tree.writeArchive(feed, f.Volume)) }()
+	p := f.tree.newPass()
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume, Data: f.tree.fingerprint}
-	reply, err := c.upload(request, "filling "+f.Volume, archive, f.tree.bytes)
+	reply, err := c.sendPass(request, "filling "+f.Volume, p, func(to io.Writer) error { return p.writeArchive(to, f.Volume) })
 	if err != nil {
 		return err
 	}

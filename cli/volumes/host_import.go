@@ -38,6 +38,7 @@ type Import struct {
 const (
 	lineMissing = "colloid-import: missing"
 	lineSign    = "colloid-import: sign"
+	lineSize    = "colloid-import: size" // followed by the fields of treeSize
 )
 
 // CheckImports returns the reasons why new volumes could not be filled from the paths of a host.
@@ -123,6 +124,43 @@ func (f *Fill) existsOn(ctx context.Context, host *client.Session) (exists bool,
 	return exists, err
 }
 
+// measureOnHost returns the size of the path, or zero if nothing would be copied.
+func (f *Fill) measureOnHost(ctx context.Context, s *client.Session) (size treeSize, err error) {
+	if f.Import.Host == "" {
+		return size, nil
+	}
+
+	host, err := sessionOn(s, f.Import.Host)
+	if err != nil {
+		return size, err
+	}
+	if _, isRemote := host.Destination(); !isRemote {
+		return f.measureHere()
+	}
+
+	err = f.runOn(ctx, host, []string{"--measure"}, func(line string) error {
+		_, err := fmt.Sscanf(line, lineSize+" %d %d %d", &size.files, &size.bytes, &size.changing)
+		return err
+	})
+	return size, err
+}
+
+func (f *Fill) measureHere() (treeSize, error) {
+	data, err := f.openHere("")
+	if errors.Is(err, fs.ErrNotExist) {
+		return treeSize{}, nil
+	}
+	if err != nil {
+		return treeSize{}, err
+	}
+
+	tree, err := listData(data)
+	if err != nil {
+		return treeSize{}, fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, err)
+	}
+	return tree.size(), nil
+}
+
 // existsHere looks for the path on this host, and returns an error if it may not be imported.
 func (f *Fill) existsHere() (bool, error) {
 	_, err := f.openHere("")
@@ -154,7 +192,7 @@ func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, 
 
 	lines := bufio.NewScanner(process)
 	for lines.Scan() {
-		if line := lines.Text(); line != lineMissing && line != lineSign {
+		if line := lines.Text(); line != lineMissing && line != lineSign && !strings.HasPrefix(line, lineSize) {
 			host.App.Talk("%s: %s", f.Import.Host, output.Printable(line))
 		} else if err := each(line); err != nil {
 			return err
@@ -176,12 +214,20 @@ func (c *Client) fillFromHost(f *Fill) error {
 	if err != nil {
 		return err
 	}
+	if host == nil && c.isEarly {
+		return nil
+	}
 	if host == nil {
 		return c.fillEmpty(f)
 	}
 
 	if _, isRemote := host.Destination(); isRemote {
-		err = f.runOn(c.ctx, host, []string{"--timeout=" + c.timeout.String()}, func(string) error {
+		flags := []string{"--timeout=" + c.timeout.String()}
+		if c.isEarly {
+			flags = append(flags, "--early")
+		}
+
+		err = f.runOn(c.ctx, host, flags, func(string) error {
 			_, err := signBriefly(c.session, trust.PrefixRestore+host.Cell())
 			return err
 		})
@@ -189,7 +235,7 @@ func (c *Client) fillFromHost(f *Fill) error {
 		err = c.fillFromHere(f)
 	}
 
-	if err == nil {
+	if err == nil && !c.isEarly {
 		c.app.Talk("imported %s from %s into volume %s; the original is unchanged, and no longer used", f.Directory, f.Import.Host, f.Volume)
 	}
 	return err
@@ -205,7 +251,9 @@ func (c *Client) fillFromHere(f *Fill) error {
 	if err != nil {
 		return err
 	}
-	f.tree, err = scanData(data)
+	if !c.isEarly {
+		f.tree, err = scanData(data)
+	}
 	if err != nil {
 		return fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, err)
 	}
@@ -213,6 +261,9 @@ func (c *Client) fillFromHere(f *Fill) error {
 	// The volume may have moved during a long scan.
 	if err := c.await("its owner", func() (bool, error) { return c.Serving, nil }); err != nil {
 		return err
+	}
+	if c.isEarly {
+		return c.copyEarly(f, data)
 	}
 	return c.copyTree(f)
 }
@@ -236,7 +287,11 @@ func (c *Client) fillEmpty(f *Fill) error {
 	}
 
 	c.app.Talk("%s starts empty, in volume %s", f.Directory, f.Volume)
-	_, err := c.upload(&volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume}, "", &content, 0)
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume}
+	_, err := c.sendPass(request, "", &pass{localTree: &localTree{}}, func(to io.Writer) error {
+		_, err := content.WriteTo(to)
+		return err
+	})
 	return err
 }
 
@@ -252,8 +307,19 @@ func (f *Fill) CheckHere(a *client.App) error {
 	return nil
 }
 
-// RunHere fills the volume from a path of this host, on behalf of the operator's CLI.
-func (f *Fill) RunHere(ctx context.Context, a *client.App, timeout time.Duration) error {
+// MeasureHere is like CheckHere, but tells the size of the path.
+func (f *Fill) MeasureHere(a *client.App) error {
+	size, err := f.measureHere()
+	if err != nil {
+		return exit.Errorf(exit.Failed, "%w", err)
+	}
+
+	a.Data("%s %d %d %d", lineSize, size.files, size.bytes, size.changing)
+	return nil
+}
+
+// RunHere fills the volume from a path of this host, on behalf of the operator's CLI. With isEarly, it makes only early passes.
+func (f *Fill) RunHere(ctx context.Context, a *client.App, timeout time.Duration, isEarly bool) error {
 	if _, err := f.existsHere(); err != nil {
 		return exit.Errorf(exit.Failed, "%w", err)
 	}
@@ -271,7 +337,7 @@ func (f *Fill) RunHere(ctx context.Context, a *client.App, timeout time.Duration
 	a.Errors = a.Output
 
 	return a.With(func(s *client.Session) error {
-		c := &Client{ctx: ctx, app: a, session: s, timeout: timeout, isDelegate: true}
+		c := &Client{ctx: ctx, app: a, session: s, timeout: timeout, isDelegate: true, isEarly: isEarly}
 		c.Name = f.Group
 		return c.fillFromHere(f)
 	})

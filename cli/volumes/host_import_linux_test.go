@@ -84,11 +84,11 @@ func TestASwappedLinkLeadsNoReaderOut(t *testing.T) {
 			var sent bytes.Buffer
 			if data, err := filetree.OpenHostData(path, "", true); err == nil {
 				if tree, err := scanData(data); err == nil {
-					tree.writeArchive(&sent, "imported")
+					tree.newPass().writeArchive(&sent, "imported")
 				}
 			}
 			if tree, err := scanTree(project, path); err == nil && tree.data != nil {
-				tree.writeArchive(&sent, "filled")
+				tree.newPass().writeArchive(&sent, "filled")
 			}
 
 			content, _ := project.ReadFile(path)
@@ -113,7 +113,7 @@ func TestDataIsReadWhereItWasAdmitted(t *testing.T) {
 	os.Symlink(outside, uploads)
 
 	var sent bytes.Buffer
-	if err := tree.writeArchive(&sent, "data"); err != nil || !bytes.Contains(sent.Bytes(), []byte("picture")) {
+	if err := tree.newPass().writeArchive(&sent, "data"); err != nil || !bytes.Contains(sent.Bytes(), []byte("picture")) {
 		t.Errorf("the archive lacks the admitted file: %v", err)
 	}
 }

@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"os"
 	"path"
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 
 	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
@@ -23,12 +23,16 @@ import (
 // one. For a larger file, the modification time stands in.
 const hashedSizeMax = 1 << 20
 
+// hashedTotalMax limits the content in a fingerprint. A tree with more in such files is no checkout, and none of its content counts.
+const hashedTotalMax = 64 << 20
+
 // localTree is a listing of a local directory.
 type localTree struct {
 	data        *filetree.Data
 	entries     []filetree.Entry // the root first; none if the directory does not exist
 	bytes       uint64
 	fingerprint []byte
+	buffer      []byte
 }
 
 // scanTree lists a directory, checks that every file can be read, and computes the fingerprint.
@@ -44,14 +48,37 @@ func scanTree(project *filetree.Project, directory string) (*localTree, error) {
 	return scanData(data)
 }
 
-func scanData(data *filetree.Data) (t *localTree, err error) {
+// listData is like scanData, but opens no file and computes no fingerprint.
+func listData(data *filetree.Data) (t *localTree, err error) {
 	t = &localTree{data: data}
-	t.entries, err = t.data.List()
+	t.entries, err = t.data.ListLive()
 	if err != nil {
 		return nil, err
 	}
 	if len(t.entries) == 0 || t.entries[0].Info.Mode().Type()&^fs.ModeDir != 0 {
 		return nil, errors.New("it is neither a directory nor a regular file")
+	}
+
+	for _, e := range t.entries {
+		if e.HasContent() {
+			t.bytes += uint64(e.Info.Size())
+		}
+	}
+	return t, nil
+}
+
+// scanData accepts a directory that is in use. writeArchive notices the changes.
+func scanData(data *filetree.Data) (*localTree, error) {
+	t, err := listData(data)
+	if err != nil {
+		return nil, err
+	}
+
+	var hashable int64
+	for _, e := range t.entries {
+		if e.HasContent() && e.Info.Size() <= hashedSizeMax {
+			hashable += e.Info.Size()
+		}
 	}
 
 	hash := sha256.New()
@@ -62,16 +89,12 @@ func scanData(data *filetree.Data) (t *localTree, err error) {
 		}
 
 		size := e.Info.Size()
-		if e.SameAs == "" {
-			t.bytes += uint64(size)
-		}
-
 		fmt.Fprintln(hash, size)
-		if size > hashedSizeMax {
+		if size > hashedSizeMax || hashable > hashedTotalMax {
 			fmt.Fprintln(hash, e.Info.ModTime().Unix())
 			size = 0
 		}
-		if err := t.copyFile(hash, e, size); err != nil {
+		if err := t.copyFile(hash, e, size); err != nil && !filetree.IsGone(err) {
 			return nil, err
 		}
 	}
@@ -97,19 +120,27 @@ func (t *localTree) copyFile(to io.Writer, e filetree.Entry, size int64) error {
 	}
 	defer file.Close()
 
-	_, err = io.CopyN(to, file, size)
-	if errors.Is(err, io.EOF) {
-		return filetree.ErrChanged
+	_, err = t.copyN(to, file, size)
+	return err
+}
+
+// copyN is like io.CopyN, but allocates no buffer for each file, and returns filetree.ErrChanged for one that is too short.
+func (t *localTree) copyN(to io.Writer, from io.Reader, size int64) (int64, error) {
+	if t.buffer == nil {
+		t.buffer = make([]byte, sendBufferSize)
 	}
 
-	return err
+	copied, err := io.CopyBuffer(to, io.LimitReader(from, size), t.buffer)
+	if err == nil && copied < size {
+		return copied, filetree.ErrChanged
+	}
+	return copied, err
 }
 
 // foreignOwner returns a file whose user or group does not exist in a container, as after rootless Docker, or "".
 func (t *localTree) foreignOwner() string {
 	for _, e := range t.entries {
-		header, err := tar.FileInfoHeader(e.Info, e.Link)
-		if err == nil && runtime.GOOS == "linux" && max(header.Uid, header.Gid) > math.MaxUint16 {
+		if runtime.GOOS == "linux" && filetree.Owner(e.Info) == "" {
 			return filepath.Join(t.data.Root, e.Name)
 		}
 	}
@@ -118,41 +149,62 @@ func (t *localTree) foreignOwner() string {
 
 // writeArchive writes the tree as a tar archive with one top-level directory. The archive gets its end only if nothing has
 // changed since the scan, because the files of a running database would not fit together.
-func (t *localTree) writeArchive(to io.Writer, top string) error {
+func (p *pass) writeArchive(to io.Writer, top string) error {
+	p.total.Store(p.bytes - p.reused())
+
 	archive := tar.NewWriter(to)
-	if t.isSingleFile() {
+	if p.isSingleFile() {
 		if err := archive.WriteHeader(&tar.Header{Name: top, Typeflag: tar.TypeDir, Mode: 0o755}); err != nil {
 			return err
 		}
 		top = path.Join(top, workload.SingleFile)
 	}
 
-	for _, e := range t.entries {
-		header, err := t.headerOf(e, top)
+	for i := range p.entries {
+		err := p.writeEntry(archive, top, i)
+		if filetree.IsGone(err) {
+			return filetree.ErrChanged
+		}
 		if err != nil {
-			return fmt.Errorf("archive %q: %w", e.Name, err)
-		}
-
-		if err := archive.WriteHeader(header); err != nil {
-			return fmt.Errorf("send %q: %w", e.Name, err)
-		}
-		if header.Typeflag != tar.TypeReg {
-			continue
-		}
-		if err := t.copyFile(archive, e, header.Size); err != nil {
 			return err
 		}
 	}
 
+	// A program can set the modification time back, but not the change time.
 	isSame := func(a, b filetree.Entry) bool {
 		isUnmodified := a.Info.Size() == b.Info.Size() && a.Info.ModTime().Equal(b.Info.ModTime())
-		return a.Name == b.Name && a.Link == b.Link && isUnmodified
+		isUnchanged := !a.HasContent() || filetree.ChangeTime(a.Info).Equal(filetree.ChangeTime(b.Info))
+		return a.Name == b.Name && a.Link == b.Link && isUnmodified && isUnchanged
 	}
-	if now, err := t.data.List(); err != nil || !slices.EqualFunc(now, t.entries, isSame) {
+	if now, err := p.data.List(); err != nil || !slices.EqualFunc(now, p.entries, isSame) {
 		return filetree.ErrChanged
 	}
 
 	return archive.Close()
+}
+
+func (p *pass) writeEntry(archive *tar.Writer, top string, entry int) error {
+	e := p.entries[entry]
+	header, err := p.headerOf(e, top)
+	if err != nil {
+		return fmt.Errorf("archive %q: %w", e.Name, err)
+	}
+
+	if key, ok := p.keyOf(entry); ok {
+		header.PAXRecords[volumepb.RecordCacheKey] = key.String()
+		if p.cached[key] {
+			header.PAXRecords[volumepb.RecordCachedSize] = strconv.FormatInt(header.Size, 10)
+			header.Size = 0
+		}
+	}
+
+	if err := archive.WriteHeader(header); err != nil {
+		return fmt.Errorf("send %q: %w", e.Name, err)
+	}
+	if header.Typeflag != tar.TypeReg || header.Size == 0 {
+		return nil
+	}
+	return p.copyFile(io.MultiWriter(archive, &p.sent), e, header.Size)
 }
 
 // headerOf describes an entry in the archive's directory top. volumed reports the attributes that a volume cannot have.

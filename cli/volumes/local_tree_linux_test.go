@@ -17,7 +17,7 @@ func TestArchiveKeepsHardLinksAndAttributes(t *testing.T) {
 
 	var content bytes.Buffer
 	tree := mustScan(t, directory, nil)
-	if err := tree.writeArchive(&content, "data"); err != nil || tree.bytes != 4 {
+	if err := tree.newPass().writeArchive(&content, "data"); err != nil || tree.bytes != 4 {
 		t.Fatal(tree.bytes, err)
 	}
 

@@ -38,10 +38,10 @@ func TestArchiveOfChangingDirectoryFails(t *testing.T) {
 	} {
 		directory := t.TempDir()
 		tree := mustScan(t, directory, map[string]string{"db": "rows"})
-		if err := errors.Join(tree.writeArchive(io.Discard, "data"), change(filepath.Join(directory, "db"))); err != nil {
+		if err := errors.Join(tree.newPass().writeArchive(io.Discard, "data"), change(filepath.Join(directory, "db"))); err != nil {
 			t.Fatal(err)
 		}
-		if err := tree.writeArchive(io.Discard, "data"); !errors.Is(err, filetree.ErrChanged) {
+		if err := tree.newPass().writeArchive(io.Discard, "data"); !errors.Is(err, filetree.ErrChanged) {
 			t.Errorf("a file was %s: got %v", name, err)
 		}
 	}
@@ -74,7 +74,7 @@ func TestDataHasNoCredentialsOfTheCheckout(t *testing.T) {
 	var archive strings.Builder
 	tree, err := scanTree(project, root+"/data")
 	if err == nil {
-		err = tree.writeArchive(&archive, "data")
+		err = tree.newPass().writeArchive(&archive, "data")
 	}
 	if err != nil || strings.Contains(archive.String(), "hunter2") || !strings.Contains(archive.String(), "bare = false") {
 		t.Errorf("want only the wiki's repository in the archive: %v", err)

@@ -412,17 +412,26 @@ func (c *byteCounter) Write(p []byte) (int, error) {
 }
 
 // upload sends the owner a request that is followed by an archive of about size bytes.
-func (c *Client) upload(request *volumepb.Request, label string, archive io.Reader, size uint64) (reply *volumepb.Reply, err error) {
+func (c *Client) upload(request *volumepb.Request, label string, archive io.Reader, size uint64) (*volumepb.Reply, error) {
+	progress := c.app.NewProgress(label, 0)
+	defer progress.Clear()
+
+	var sent byteCounter
+	send := func(conn *volumepb.Conn) error {
+		_, err := io.Copy(io.MultiWriter(conn, &sent), archive)
+		return err
+	}
+	return c.exchange(request, send, func(*volumepb.Reply) error { progress.Show(sent.Load(), size); return nil })
+}
+
+// exchange sends the owner a request, and runs send for the data that follows it. Meanwhile, it passes the owner's replies to each.
+func (c *Client) exchange(request *volumepb.Request, send func(*volumepb.Conn) error, each func(*volumepb.Reply) error) (reply *volumepb.Reply, err error) {
 	if err := c.authorize(c.Owner); err != nil {
 		return nil, err
 	}
 
 	request.Group = c.Name
 	request.Synchronous = c.isSynchronous()
-	var sent byteCounter
-	progress := c.app.NewProgress(label, 0)
-	defer progress.Clear()
-
 	err = c.withCell(c.Owner, func(conn *volumepb.Conn) (err error) {
 		if err := conn.Send(request); err != nil {
 			return fmt.Errorf("begin the upload: %w", err)
@@ -430,13 +439,13 @@ func (c *Client) upload(request *volumepb.Request, label string, archive io.Read
 
 		go func() {
 			last := &volumepb.Reply{Done: true}
-			if _, err := io.Copy(io.MultiWriter(conn, &sent), archive); err != nil {
+			if err := send(conn); err != nil {
 				last.Error = output.Printable(err.Error())
 			}
 			_ = conn.Send(last) // Wait reports a broken stream
 		}()
 
-		reply, err = conn.Wait(func(*volumepb.Reply) error { progress.Show(sent.Load(), size); return nil })
+		reply, err = conn.Wait(each)
 		return err
 	})
 

@@ -314,7 +314,12 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(
 	}
 
 	var job *client.Replica
-	result := a.With(func(s *client.Session) error { return filler.FillRemaining(ctx, s) })
+	result := a.With(func(s *client.Session) error {
+		if space, err := filler.MeasureSpace(ctx, s); err == nil && space.Err() != nil {
+			return exit.Errorf(exit.Failed, "the job was not run, because %w", space.Err())
+		}
+		return filler.FillRemaining(ctx, s)
+	})
 	noteStale(a, f.project, filler.Filled)
 	if result == nil {
 		job, result = deploy.AwaitJob(ctx, a, d.Key, f.awaited)

@@ -43,8 +43,14 @@ func upload(conn *volumepb.Conn) io.ReadCloser {
 
 // unpack is like Receive for any archive.
 func unpack(archive io.Reader, tree string, reserve int64) (note string, err error) {
+	return unpackWith(archive, func(archive io.Reader, dropped func(string)) error {
+		return filesnapshot.Import(archive, tree, reserve, dropped)
+	})
+}
+
+func unpackWith(archive io.Reader, extract func(archive io.Reader, dropped func(path string)) error) (note string, err error) {
 	dropped := 0
-	err = filesnapshot.Import(archive, tree, reserve, func(path string) {
+	err = extract(archive, func(path string) {
 		dropped++
 		note = fmt.Sprintf("the setuid or setgid bits, privileged attributes or ACLs of %d files, including %.200q",
 			dropped, path)

@@ -128,14 +128,18 @@ func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(sl
 // VolumesIn returns the sorted names of the volumes in the root of their file system. It leaves the directory's access time alone,
 // because the next snapshot and backup of an idle volume would have to save that change.
 func VolumesIn(path string) ([]string, error) {
+	names, err := namesIn(path)
+	names = slices.DeleteFunc(names, func(name string) bool { return !workload.ValidName(name) })
+	slices.Sort(names)
+	return names, err
+}
+
+func namesIn(path string) ([]string, error) {
 	directory, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOATIME, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer directory.Close()
 
-	names, err := directory.Readdirnames(0)
-	names = slices.DeleteFunc(names, func(name string) bool { return !workload.ValidName(name) })
-	slices.Sort(names)
-	return names, err
+	return directory.Readdirnames(0)
 }

@@ -30,7 +30,7 @@ func CheckFill(q *volumepb.Request, root string) error {
 	if !workload.ValidName(q.Volume) || len(q.Data) > fingerprintMax {
 		return errors.New("invalid volume name or fingerprint")
 	}
-	if _, err := os.Lstat(filepath.Join(root, q.Volume)); err == nil {
+	if _, err := os.Lstat(filepath.Join(root, q.Volume)); err == nil && !q.Early {
 		return fmt.Errorf("%s already has data", q.Volume)
 	}
 	return nil
@@ -58,7 +58,7 @@ func NoteFill(r *filereplica.Replica, q *volumepb.Request, omissions string) {
 
 // ListVolumes answers OPERATION_LIST with the volumes below root, and the fingerprints of those that were filled.
 func ListVolumes(root string) (*volumepb.Reply, error) {
-	reply := &volumepb.Reply{Volumes: map[string][]byte{}}
+	reply := &volumepb.Reply{Volumes: map[string][]byte{}, Cached: cacheSizes(root)}
 	names, err := VolumesIn(root)
 	for _, name := range names {
 		var fingerprint [fingerprintMax]byte

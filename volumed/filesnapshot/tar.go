@@ -130,6 +130,12 @@ func (r *tailReader) Read(p []byte) (int, error) {
 // Import extracts an archive in the layout of Export durably to the new or empty directory root, leaving reserve bytes
 // free. The caller removes root after an error. dropped is called for each file that loses an attribute.
 func Import(r io.Reader, root string, reserve int64, dropped func(path string)) error {
+	return ImportCached(r, root, reserve, nil, dropped)
+}
+
+// ImportCached is like Import, but takes the files that the archive only names from a cache, and adds those that have a key. The
+// last ones wait for Flush. The cache may be nil.
+func ImportCached(r io.Reader, root string, reserve int64, cache *Cache, dropped func(path string)) error {
 	open := newBuilder
 	if entries, err := os.ReadDir(root); err == nil && len(entries) == 0 {
 		open = openBuilder
@@ -142,7 +148,8 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 	defer b.close()
 
 	input := &tailReader{Reader: r}
-	archive, buffer := tar.NewReader(input), make([]byte, 64<<10)
+	archive := tar.NewReader(input)
+	im := &importer{builder: b, archive: archive, reserve: reserve, cache: cache, buffer: make([]byte, importBlock)}
 	for {
 		h, err := archive.Next()
 		switch {
@@ -170,27 +177,88 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 		}
 
 		wrapOwners(e)
-		err = b.add(e, func(parent *os.File, name string) (*os.File, error) {
-			file, err := createAt(parent, name)
-			for offset := int64(0); err == nil && offset < h.Size; offset += int64(len(buffer)) {
-				block := buffer[:min(int64(len(buffer)), h.Size-offset)]
-				_, err = io.ReadFull(archive, block)
-				if err == nil && bytes.Count(block, []byte{0}) < len(block) {
-					_, err = file.WriteAt(block, offset)
-					err = errors.Join(err, disk.CheckSpace(root, 0, reserve))
-				}
-			}
-
-			if err != nil {
-				return file, err
-			}
-
-			return file, file.Truncate(h.Size)
-		})
-		if err != nil {
+		if err := im.addEntry(h, e); err != nil {
 			return fmt.Errorf("%q: %w", h.Name, err)
 		}
 	}
+}
+
+const (
+	// importBlock is the size of the smallest run of zeros that an import leaves as a hole.
+	importBlock = 64 << 10
+	// spaceCheckBytes is how much an import writes between two checks of the reserve.
+	spaceCheckBytes = 1 << 20
+)
+
+var zeroBlock [importBlock]byte
+
+// importer writes the entries of an archive.
+type importer struct {
+	*builder
+	archive   *tar.Reader
+	reserve   int64
+	cache     *Cache
+	buffer    []byte
+	unchecked int // the bytes that may still be written before the next check of the reserve
+}
+
+func (im *importer) addEntry(h *tar.Header, e *volumepb.Entry) error {
+	write := func(parent *os.File, name string) (*os.File, error) {
+		file, err := createAt(parent, name)
+		if err != nil {
+			return nil, err
+		}
+		return file, im.writeContent(file, h.Size)
+	}
+
+	key, hasKey := volumepb.ParseCacheKey(h.PAXRecords[volumepb.RecordCacheKey])
+	if im.cache == nil || !hasKey || h.Typeflag != tar.TypeReg {
+		return im.add(e, write)
+	}
+	if size, isCached := h.PAXRecords[volumepb.RecordCachedSize]; isCached {
+		return im.add(e, im.cache.reuse(key, size))
+	}
+
+	if err := im.add(e, write); err != nil {
+		return err
+	}
+	return im.cache.add(im.path, cachedFile{e.Path, key})
+}
+
+func (im *importer) writeContent(file *os.File, size int64) error {
+	var endsWithHole bool
+	for offset := int64(0); offset < size; offset += importBlock {
+		block := im.buffer[:min(importBlock, size-offset)]
+		if _, err := io.ReadFull(im.archive, block); err != nil {
+			return err
+		}
+
+		endsWithHole = bytes.Equal(block, zeroBlock[:len(block)])
+		if endsWithHole {
+			continue
+		}
+		if _, err := file.WriteAt(block, offset); err != nil {
+			return err
+		}
+		if err := im.checkSpace(len(block)); err != nil {
+			return err
+		}
+	}
+
+	if endsWithHole {
+		return file.Truncate(size)
+	}
+	return nil
+}
+
+func (im *importer) checkSpace(written int) error {
+	im.unchecked -= max(written, 4096) // the least that a file takes
+	if im.unchecked > 0 {
+		return nil
+	}
+
+	im.unchecked = spaceCheckBytes
+	return disk.CheckSpace(im.path, 0, im.reserve)
 }
 
 // wrapOwners reduces an entry's IDs to those that a container has. It could not even delete a file with another owner.

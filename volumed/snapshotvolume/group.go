@@ -34,8 +34,9 @@ type group struct {
 	users           *users
 	wake, unsaved   chan struct{}
 	jobs            chan func(context.Context, *worker)
-	exited          atomic.Bool // an instance has exited since the last snapshot
-	saving          sync.Mutex  // held while the state file is written or the directory is deleted
+	filling         chan struct{} // has an element while a fill runs
+	exited          atomic.Bool   // an instance has exited since the last snapshot
+	saving          sync.Mutex    // held while the state file is written or the directory is deleted
 
 	mutex     sync.Mutex
 	want      *volumepb.Desired
@@ -48,7 +49,7 @@ type group struct {
 func openGroup(host *volume.Host, name string) (_ *group, err error) {
 	g := &group{host: host, name: name, directory: fence.GroupDirectory(host.Process.Directory, name),
 		wake: make(chan struct{}, 1), unsaved: make(chan struct{}, 1), jobs: make(chan func(context.Context, *worker)),
-		want: &volumepb.Desired{}, status: &volumepb.Status{Group: name}}
+		filling: make(chan struct{}, 1), want: &volumepb.Desired{}, status: &volumepb.Status{Group: name}}
 	g.replica, err = filereplica.Open(g.directory)
 	if err != nil {
 		return nil, err

@@ -2,9 +2,7 @@ package snapshotvolume
 
 import (
 	"context"
-	"fmt"
 	"maps"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -43,21 +41,30 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn, q *volum
 
 // fill adds a volume to a snapshot group, whose other volumes stay in use.
 func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
+	select {
+	case g.filling <- struct{}{}:
+		defer func() { <-g.filling }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+
 	if err := archive.CheckFill(q, g.live()); err != nil {
 		return err
 	}
 
 	// On btrfs, nothing can be renamed into the live directory from outside. Snapshots skip names that begin with a dot.
-	prefix := filepath.Join(g.live(), ".fill."+q.Volume+".")
-	tree := fmt.Sprint(prefix, rand.Uint64())
+	tree := filepath.Join(g.live(), ".fill")
+	if err := disk.RemoveAll(tree); err != nil { // a crash may have left one
+		return err
+	}
 	defer disk.RemoveTemporary(tree)
 
 	if err := os.Mkdir(tree, 0o700); err != nil {
 		return err
 	}
 
-	note, err := archive.Receive(conn, tree, g.host.Policy().Reserve)
-	if err != nil {
+	note, err := archive.ReceiveFill(conn, q, g.live(), tree, g.host.Policy().Reserve)
+	if err != nil || q.Early {
 		return err
 	}
 
@@ -69,12 +76,6 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 		w.users.update(func() { w.users.pristine = false })
 		if err := archive.InstallVolume(q, tree, g.live()); err != nil {
 			return err
-		}
-
-		// No other fill of this volume can succeed now, so what a crash has left of one may go.
-		leftovers, _ := filepath.Glob(prefix + "*")
-		for _, path := range leftovers {
-			disk.RemoveTemporary(path)
 		}
 
 		archive.NoteFill(w.replica, q, note)

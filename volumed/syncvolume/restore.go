@@ -526,11 +526,11 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 		}
 		defer disk.RemoveTemporary(tree)
 
-		note, err := archive.Receive(conn, tree, 0)
+		note, err := archive.ReceiveFill(conn, q, root, tree, 0)
 		if disk.IsFull(err) {
 			return errors.New("the volume has too little free space for the data" + volumeSpaceRemedy)
 		}
-		if err != nil {
+		if err != nil || q.Early {
 			return err
 		}
 		if err := archive.InstallVolume(q, tree, root); err != nil {
