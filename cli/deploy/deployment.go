@@ -127,6 +127,10 @@ func (d *Deployment) review(ctx context.Context, s *client.Session, goal plan.Go
 		return nil, nil, err
 	}
 
+	if err := c.checkEdge(ctx, !d.DryRun && (d.Wait.Enabled || d.Wait.LikeCompose)); err != nil {
+		return nil, nil, err
+	}
+
 	filler := c.Filler(d.Sources, d.Wait.Timeout)
 	return c, filler, d.checkHosts(ctx, s, c.Steps, filler, goal.Force)
 }

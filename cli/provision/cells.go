@@ -78,12 +78,27 @@ func (c *change) addHost(ctx context.Context, destination ssh.Destination, w wit
 			entry.Policy[g.policy] = append(entry.Policy[g.policy], s.text)
 		}
 
+		isBlocked := g.policy == "edged" && !*w[g.policy] && len(own) == 0 && c.yieldsWebPorts(entry)
+		if isBlocked && len(c.file.Hosts) == 1 {
+			delete(c.file.Policy, g.policy)
+		}
+
 		isShared := len(c.file.Policy[g.policy]) > 0
-		if isShared && (*w[g.policy] || len(own) > 0) {
+		if isShared && (*w[g.policy] || len(own) > 0 || isBlocked) {
 			entry.Withhold(clusterfile.SettingOf(g.policy, g.statements[0]))
 		}
 	}
 	return nil
+}
+
+// yieldsWebPorts reports whether a host of a new cluster becomes no edge, because another server has its ports, and says so.
+func (c *change) yieldsWebPorts(entry *clusterfile.Host) bool {
+	if !c.isInit || len(c.file.Policy["edged"]) == 0 || c.hosts[entry].facts["web_ports"] != "taken" {
+		return false
+	}
+
+	c.app.Talk("another server listens on port 80 or 443 of %s, so Colloid leaves those ports alone, as with --no-ingress", entry.Destination)
+	return true
 }
 
 // InitCommand returns `colloid init`.
@@ -97,7 +112,8 @@ func InitCommand(a *client.App) *cobra.Command {
 		Long: `Installs Colloid on one or more hosts, and joins them into a new cluster. The cluster becomes the current context, so
 later commands act on it. You can add more hosts at any time with "colloid cells add".
 
-The host localhost, without a port, is this machine itself, and needs no SSH.
+The host localhost, without a port, is this machine itself, and needs no SSH. If another server has port 80 or 443,
+the command acts as with --no-ingress.
 
 The cluster accepts only signed changes. The command creates the signing keys on your machine, and they stay there.
 It also writes the cluster file, colloid.cluster or NAME.cluster, to the working directory. That file lists the
@@ -175,12 +191,14 @@ func openFirst(ctx context.Context, a *client.App, o options, target *client.Con
 	switch {
 	case err == nil && f.Host(first) != nil && cmp.Or(target.Cluster, f.Cluster) == f.Cluster && !f.Root.IsZero():
 		c := newChange(a, o, target, f, path)
+		c.isInit = true
 		return c, c.survey(ctx)
 	case !errors.Is(err, fs.ErrNotExist) || target.Cluster != "":
 		return nil, taken
 	}
 
 	c := newChange(a, o, target, &clusterfile.File{Policy: clusterfile.Policy{}}, path)
+	c.isInit = true
 	for _, g := range defaultGrants {
 		if !*w[g.policy] {
 			c.file.Policy[g.policy] = slices.Clone(g.statements)

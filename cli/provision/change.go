@@ -42,6 +42,7 @@ type change struct {
 	hosts   map[*clusterfile.Host]*plannedHost
 	known   map[ssh.Destination]string // the context's cells before it followed the file
 	named   []ssh.Destination          // the hosts that the operator has typed
+	isInit  bool
 
 	removals []removal
 	roster   rosterChange

@@ -88,6 +88,7 @@ type Cluster struct {
 
 	// The replies of the hosts.
 	Status     *api.Status // nil derives the status from the stored workloads
+	HasNoEdge  bool        // otherwise the first host is one
 	Refuse     map[api.Code]error
 	Peers      api.CatchUp
 	Left       []api.LeftInstance

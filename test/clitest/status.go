@@ -36,6 +36,10 @@ func (c *Cluster) statusOf(host string) api.Status {
 		return status
 	}
 
+	if !c.HasNoEdge {
+		status.Ingress = &api.Ingress{Edges: []api.Edge{{Cell: CellID("host1"), Up: true, HTTP: []string{":80"}, HTTPS: []string{":443"}}}}
+	}
+
 	var replicas []api.VolumeReplica
 	for _, name := range Hosts[:3] {
 		status.SyncCells = append(status.SyncCells, CellID(name))

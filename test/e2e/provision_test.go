@@ -51,8 +51,10 @@ func (p provisioning) refusals() {
 
 	p.on(p.host(1), "systemd-run --unit=other --socket-property=ListenStream=80 true")
 	p.on(p.host(1), "mv /dev/fuse /dev/hidden")
-	p.expect(1, "colloid init root@host1 --packages v1", "--no-ingress", "/dev/fuse is missing", "no host was changed")
-	p.shell("colloid init root@host1 --packages v1 --no-ingress --no-sync-volumes --dry-run")
+	p.expect(1, "colloid init root@host1 --packages v1", "/dev/fuse is missing", "no host was changed")
+	if plan := p.shell("colloid init root@host1 --packages v1 --no-sync-volumes --dry-run", "as with --no-ingress"); strings.Contains(plan, "+ listen") {
+		p.t.Errorf("init takes a port from another server:\n%s", plan)
+	}
 	p.on(p.host(1), "systemctl stop other.socket; mv /dev/hidden /dev/fuse")
 
 	p.expect(1, `mkdir cut; cp v1/SHA256SUMS* v1/install.sh cut; for deb in v1/*.deb; do head -c 9999 $deb >cut/${deb#v1/}; done

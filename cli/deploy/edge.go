@@ -1,0 +1,70 @@
+package deploy
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
+	"colloid.net/internal/workload"
+)
+
+// edgeTimeout is how long an edge may take to appear in the status after host policy has turned it on.
+const edgeTimeout = 5 * time.Second
+
+const edgeRemedy = "  To serve routes on ports 80 and 443, free those ports, and run:\n" +
+	"  colloid cluster policy add edged 'listen http :80' 'listen https :443'"
+
+// checkEdge reports the routes that nothing would serve, because no host is an edge. With mustServe, a new route is an error. An
+// old one only gets a warning, so that its service can still be updated.
+func (c *Change) checkEdge(ctx context.Context, mustServe bool) error {
+	var routed []string
+	var hasNewRoute bool
+	for _, st := range c.Steps {
+		if len(st.Spec.Ingress) == 0 || st.Spec.Replicas == 0 {
+			continue
+		}
+
+		routed = append(routed, st.Name())
+		hasNewRoute = hasNewRoute || c.gainsFirstRoute(st)
+	}
+
+	isRefused := mustServe && hasNewRoute
+	if len(routed) == 0 || c.hasEdge(ctx, isRefused) {
+		return nil
+	}
+
+	problem := "no host is an edge, so nothing serves the routes of " + strings.Join(routed, ", ") + "\n" + edgeRemedy
+	if isRefused {
+		return exit.Errorf(exit.Failed, "nothing was written, because %s", problem)
+	}
+
+	c.session.App.TalkOnce("warning: %s", problem)
+	return nil
+}
+
+func (c *Change) gainsFirstRoute(st *plan.Step) bool {
+	if st.Origin != plan.FromCompose && st.Origin != plan.FromFile { // a rollback must always work
+		return false
+	}
+
+	hasRoute := func(spec *workload.Spec) bool { return len(spec.Ingress) > 0 }
+	return !slices.ContainsFunc(client.SpecsIn(c.registers.Get(st.Key)), hasRoute)
+}
+
+// hasEdge reports whether any host is an edge, even one that is down. It also reports true if it cannot tell.
+func (c *Change) hasEdge(ctx context.Context, waits bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, edgeTimeout)
+	defer cancel()
+
+	var found bool
+	_ = c.session.Await(ctx, func() (bool, error) { // found has the result
+		status, err := c.session.Status()
+		found = err != nil || (status.Ingress != nil && len(status.Ingress.Edges) > 0)
+		return found || !waits, nil
+	})
+	return found
+}
