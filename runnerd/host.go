@@ -87,8 +87,11 @@ func (s *Supervisor) degradations() []string {
 func (s *Supervisor) hostAlarms() []api.Alarm {
 	var alarms []api.Alarm
 	if s.cleaner.IsDiskFull() {
-		alarms = append(alarms, api.AlarmDiskFull.Critical("the disk of "+s.options.Directory+" is nearly out of space or inodes",
-			"Free some space on that disk, for example with `colloid images prune`, or enlarge the disk."))
+		hint := "Free some space on that disk, for example with `colloid images prune`, or enlarge the disk."
+		if len(s.fileAlarms) > 0 {
+			hint = s.fileAlarms[0].Hint
+		}
+		alarms = append(alarms, api.AlarmDiskFull.Critical("the disk of "+s.options.Directory+" is nearly out of space or inodes", hint))
 	}
 	if err := s.policyFile.Err(); err != nil {
 		alarms = append(alarms, api.AlarmPolicyInvalid.Critical(err.Error(), policyfile.Hint).ForItem("runnerd"))

@@ -1,14 +1,20 @@
 package runnerd
 
 import (
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
+	"colloid.net/internal/cmdline"
+	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/notice"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image"
+	"colloid.net/runnerd/procfs"
 )
 
 const (
@@ -16,13 +22,17 @@ const (
 	layerInterval = time.Second
 	// layerBaseline is how often the writable layers are measured while there is space.
 	layerBaseline = 5 * time.Minute
+	// layerShortBaseline takes its place while the disk is short of space, so that an alarm follows the files.
+	layerShortBaseline = 30 * time.Second
 )
 
 // layerWatch stops a container that is filling the disk through its writable layer, which the kernel cannot limit without
-// project quotas. Stopping it discards the layer. It runs on a goroutine of its own.
+// project quotas. Stopping it discards the layer. Before that, it names the container whose files cost the volumes their snapshots.
+// It runs on a goroutine of its own.
 type layerWatch struct {
 	s        *Supervisor
 	baseline layerSizes
+	last     layerSizes
 }
 
 // containerRun identifies one run of a container. Each has a new layer, unless the layer is kept.
@@ -38,7 +48,19 @@ type layerSizes struct {
 	space image.Space
 	sizes map[containerRun]uint64
 	kept  map[string]uint64 // all kept layers by directory, also those of stopped containers
+
+	largest fileHolder
 }
+
+// fileHolder is a container with files outside the volumes of its spec.
+type fileHolder struct {
+	key       string
+	layer     uint64
+	anonymous uint64   // in the volumes that its image declares, which are never discarded, because they may have a database
+	paths     []string // of those volumes
+}
+
+func (h fileHolder) size() uint64 { return h.layer + h.anonymous }
 
 func (w *layerWatch) run() {
 	for {
@@ -60,11 +82,14 @@ func isNearlyFull(space image.Space) bool { return space.Free < 2*space.Floor }
 func (w *layerWatch) check() {
 	space := w.s.images.Space()
 	isBaselineCurrent := time.Since(w.baseline.at) < layerBaseline && !isNearlyFull(w.baseline.space)
-	if !isNearlyFull(space) && isBaselineCurrent {
+	if !isNearlyFull(space) && isBaselineCurrent && !w.last.isOutdated(space) {
 		return
 	}
 
 	now := w.measure(space)
+	w.last = now
+	w.s.post(func() { w.s.fileAlarms = now.alarms() })
+
 	culprit, found, isSettled := findCulprit(&w.baseline, &now)
 	if isSettled {
 		w.baseline = now
@@ -85,6 +110,40 @@ func (w *layerWatch) check() {
 	})
 }
 
+// isShort reports whether a disk is approaching the floor at which volumes lose snapshots.
+func isShort(space image.Space) bool {
+	return int64(space.Free) < diskbudget.Caches.Of(int64(space.Total))
+}
+
+// isOutdated reports whether the alarms of a measurement may no longer be true.
+func (m *layerSizes) isOutdated(space image.Space) bool {
+	if isShort(space) != isShort(m.space) {
+		return true
+	}
+
+	change := max(space.Free, m.space.Free) - min(space.Free, m.space.Free)
+	return isShort(space) && (change > space.Floor/8 || time.Since(m.at) > layerShortBaseline)
+}
+
+// alarms names the container with the most files, if the disk is short of space, and those files make the difference.
+func (m *layerSizes) alarms() []api.Alarm {
+	floor := uint64(diskbudget.History.Of(int64(m.space.Total)))
+	missing := floor - min(floor, m.space.Free)
+	if !isShort(m.space) || m.largest.size() < max(missing, floor/4) {
+		return nil
+	}
+
+	_, name, _ := workload.SplitKey(m.largest.key)
+	text := fmt.Sprintf("the disk is short of space, and %s has %d MiB of files outside its volumes", name, m.largest.size()>>20)
+	if m.largest.anonymous > m.largest.layer {
+		text += ", mostly in " + strings.Join(m.largest.paths, " or ")
+	}
+
+	hint := fmt.Sprintf("Delete some of the container's files with `%s`. To discard all of them, run `%s`, and deploy again.",
+		cmdline.Format("colloid exec %s rm FILE", name), cmdline.Format("colloid delete %s", name))
+	return []api.Alarm{api.AlarmWorkloadFillingDisk.Warning(text, hint).ForWorkload(m.largest.key).ForItem("files")}
+}
+
 // diskFillers has the time at which each workload was last killed for filling the disk, by key.
 type diskFillers map[string]time.Time
 
@@ -102,16 +161,33 @@ func (f diskFillers) alarms(now time.Time) (alarms []api.Alarm) {
 	return alarms
 }
 
-// measure returns the layer sizes of the running containers that have no disk limit and are not being stopped.
+// measuredContainer is a copy of the fields of an instance that lead to its files.
+type measuredContainer struct {
+	fileHolder
+	run     containerRun
+	volumes string // the directory of its anonymous volumes, or ""
+	group   cgroup.Group
+	mayKill bool // it is running without a disk limit, and is not being stopped
+}
+
+// measure returns the sizes of the containers' files. Only the containers that may be killed for them are in sizes.
 func (w *layerWatch) measure(space image.Space) layerSizes {
 	now := layerSizes{at: time.Now(), space: space, sizes: map[containerRun]uint64{}}
-	var runs []containerRun
+	var containers []measuredContainer
 	w.s.do(func() {
 		for id, i := range w.s.instances {
-			isUnlimited := i.phase == phaseRunning && i.spec.Runtime == workload.RuntimeOCI && i.spec.DiskMiB == 0
-			if isUnlimited && i.forcedReason == "" {
-				runs = append(runs, containerRun{id, i.epoch, w.s.containers.Kept.Layer(i.key, id.Slot, i.spec)})
+			if i.spec.Runtime != workload.RuntimeOCI {
+				continue
 			}
+
+			kept := w.s.containers.Kept
+			containers = append(containers, measuredContainer{
+				fileHolder: fileHolder{key: i.key, paths: i.spec.AnonymousVolumes()},
+				run:        containerRun{id, i.epoch, kept.Layer(i.key, id.Slot, i.spec)},
+				volumes:    kept.Volumes(i.key, id.Slot, i.spec),
+				group:      w.s.options.Groups.Path(i.group),
+				mayKill:    i.phase == phaseRunning && i.spec.DiskMiB == 0 && i.forcedReason == "",
+			})
 		}
 	})
 
@@ -120,8 +196,19 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 		now.kept[layer] = image.KeptLayerSize(layer, space)
 	}
 
-	for _, run := range runs {
-		now.sizes[run] = max(now.kept[run.kept], w.s.images.LayerSize(run.id.String(), space))
+	for _, c := range containers {
+		c.layer = now.kept[c.run.kept]
+		if c.mayKill {
+			c.layer = max(c.layer, w.s.images.LayerSize(c.run.id.String(), space)) + procfs.DeletedFiles(c.group.Members())
+			now.sizes[c.run] = c.layer
+		}
+
+		if c.volumes != "" {
+			c.anonymous = image.KeptLayerSize(c.volumes, space)
+		}
+		if c.size() > now.largest.size() {
+			now.largest = c.fileHolder
+		}
 	}
 
 	return now

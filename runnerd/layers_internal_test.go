@@ -40,3 +40,21 @@ func TestKeptLayerHasNotGrownByARestart(t *testing.T) {
 		t.Error("a container that has written nothing would lose its files")
 	}
 }
+
+func TestAlarmNamesAContainerWhoseFilesMakeTheDifference(t *testing.T) {
+	for name, c := range map[string]struct {
+		freeMiB, filesMiB uint64 // of 1000
+		want              bool
+	}{
+		"enough space":             {160, 800, false},
+		"before snapshots go":      {140, 800, true},
+		"a full disk":              {0, 800, true},
+		"something else has it":    {10, 50, false},
+		"a few files near the end": {140, 5, false},
+	} {
+		m := layerSizes{space: image.Space{Free: c.freeMiB << 20, Total: 1000 << 20}, largest: fileHolder{key: "spread.web", anonymous: c.filesMiB << 20}}
+		if alarms := m.alarms(); (len(alarms) > 0) != c.want {
+			t.Errorf("%s: got %v", name, alarms)
+		}
+	}
+}

@@ -116,6 +116,7 @@ func (s *Supervisor) checkTrouble() {
 	}
 
 	alarms = append(alarms, s.pathAlarms()...)
+	alarms = append(alarms, s.fileAlarms...)
 	alarms = append(alarms, s.diskFillers.alarms(time.Now())...)
 	if sameAlarms(alarms, s.trouble) {
 		return

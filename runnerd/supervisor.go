@@ -62,6 +62,7 @@ type Supervisor struct {
 	alarms      []api.Alarm // raised since runnerd started
 	trouble     []api.Alarm // about the background work
 	diskFillers diskFillers
+	fileAlarms  []api.Alarm // see layerSizes.alarms
 	verifier    verifier
 	drift       driftWatch
 	session     *session

@@ -35,8 +35,8 @@ var (
 		"Apply the workload again, or bring back the host through which you applied it.")
 
 	AlarmWorkloadFillingDisk = defineAlarm("workload-filling-disk",
-		"A container was filling a host's disk, so Colloid killed the container and discarded its files outside volumes.",
-		"Mount a volume at the path where the container writes, or set `disk`. The alarm clears after ten minutes.")
+		"A container's files outside volumes leave a host short of disk space, or Colloid has killed the container and discarded them.",
+		"Delete those files. Mount a volume at the path where the container writes, or set `disk`. After a kill, the alarm lasts ten minutes.")
 
 	AlarmWorkloadLimit = defineAlarm("workload-limit",
 		"An instance has recently reached a resource limit, such as its number of processes.",

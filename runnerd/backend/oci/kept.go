@@ -68,14 +68,16 @@ func (k *KeptFiles) Layer(key string, slot uint16, spec *workload.Spec) string {
 // Layers returns the directories of all kept layers.
 func (k *KeptFiles) Layers() []string { return glob(k.directory, "*/*/layer-*") }
 
-// volumes returns the directory of a job's anonymous volumes, or "" if it has none.
-func (k *KeptFiles) volumes(j *backend.Job) string {
-	if len(j.Spec.AnonymousVolumes()) == 0 {
+// Volumes returns the directory of an instance's anonymous volumes, or "" if it has none.
+func (k *KeptFiles) Volumes(key string, slot uint16, spec *workload.Spec) string {
+	if len(spec.AnonymousVolumes()) == 0 {
 		return ""
 	}
 
-	return filepath.Join(k.replica(j.Key, j.ID.Slot, j.Spec), "volumes")
+	return filepath.Join(k.replica(key, slot, spec), "volumes")
 }
+
+func (k *KeptFiles) volumes(j *backend.Job) string { return k.Volumes(j.Key, j.ID.Slot, j.Spec) }
 
 func (k *KeptFiles) parts(j *backend.Job) []string {
 	parts := []string{k.Layer(j.Key, j.ID.Slot, j.Spec), k.volumes(j)}

@@ -168,28 +168,6 @@ func Written(directory, name string) (bytes, inodes uint64) {
 	return Usage(filepath.Join(directory, rootsName, name, spaceName, upperName))
 }
 
-// Usage is like Written for any directory.
-func Usage(upper string) (bytes, inodes uint64) {
-	_ = filepath.WalkDir(upper, func(path string, _ fs.DirEntry, _ error) error {
-		var stat unix.Stat_t
-		if unix.Lstat(path, &stat) == nil {
-			bytes += uint64(stat.Blocks) * 512 / max(1, linksOf(&stat))
-			inodes++
-		}
-		return nil
-	})
-
-	return bytes, inodes
-}
-
-// linksOf returns the number of names that share a file's blocks.
-func linksOf(stat *unix.Stat_t) uint64 {
-	if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
-		return 1
-	}
-	return uint64(stat.Nlink) //nolint:unconvert // its type differs between architectures
-}
-
 // mounted reports whether something is mounted at a directory.
 func mounted(path string) bool {
 	var stat unix.Statx_t
