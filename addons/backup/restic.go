@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -25,7 +26,7 @@ import (
 const (
 	// shortTimeout limits the commands of restic that transfer no volume.
 	shortTimeout = 2 * time.Minute
-	// stallTimeout limits how long a transfer may make no progress.
+	// stallTimeout limits how long a transfer may stand still for another reason than restic; see idleTimeout.
 	stallTimeout = 10 * time.Minute
 	// maintenanceTimeout limits a check or a prune.
 	maintenanceTimeout = 12 * time.Hour
@@ -144,14 +145,30 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		command.Stdin = input
 	}
 
-	command.Stdout = output
+	results := &busyWriter{Writer: output}
+	if output != nil {
+		command.Stdout = results
+	}
+
 	command.Stderr = messages
 	command.Cancel = func() error { return command.Process.Signal(os.Interrupt) }
 	command.WaitDelay = interruptTimeout
 
 	// If restic outlived this process, it would take the end of its input for the end of the volume.
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := command.Run(); err != nil {
+	err = command.Start()
+	if err == nil {
+		var watcher sync.WaitGroup
+		watching, stop := context.WithCancel(ctx)
+		isHeldUp := func() bool { return results.isBusy.Load() || awaitsInput(input) }
+		watcher.Go(func() { watchActivity(watching, command.Process.Pid, isHeldUp, cancel) })
+
+		err = command.Wait()
+		stop()
+		watcher.Wait()
+	}
+
+	if err != nil {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}

@@ -115,8 +115,15 @@ func (u *Unit) Open(request, argument string) (io.ReadCloser, error) {
 	return reply, err
 }
 
+// noteIfSlow names the destination, unless stop is called soon.
+func (u *Unit) noteIfSlow() (stop func()) {
+	return u.session.App.NoteIfSlow(client.CellName(u.Status, u.Cell) + " and its backup destination " + u.Destination)
+}
+
 // Call sends a request whose reply is a JSON document.
 func (u *Unit) Call(request, argument string, document any) error {
+	defer u.noteIfSlow()()
+
 	reply, err := u.Open(request, argument)
 	if err != nil {
 		return err
@@ -331,7 +338,7 @@ newer data, and raises an alarm. --accept-older ends that for all volumes. The k
 		}
 		defer reply.Close()
 
-		b, err := followBackup(a, reply)
+		b, err := followBackup(a, reply, u.noteIfSlow())
 		if err != nil {
 			return u.Explain(err)
 		}
@@ -368,8 +375,10 @@ func reportGaps(a *client.App, b api.Backup) (err error) {
 	return err
 }
 
-// followBackup reads the reply to api.BackupNow, and shows its progress.
-func followBackup(a *client.App, reply io.Reader) (backup api.Backup, err error) {
+// followBackup reads the reply to api.BackupNow, and shows its progress. It calls begun when data moves, and at the end.
+func followBackup(a *client.App, reply io.Reader, begun func()) (backup api.Backup, err error) {
+	defer begun()
+
 	progress := a.NewProgress("backing up", 0)
 	defer progress.Clear()
 
@@ -384,6 +393,9 @@ func followBackup(a *client.App, reply io.Reader) (backup api.Backup, err error)
 		if json.Unmarshal(value, &saved) != nil {
 			err = json.Unmarshal(value, &backup)
 			return backup, err
+		}
+		if saved > 0 {
+			begun()
 		}
 		progress.Show(saved, 0)
 	}

@@ -21,7 +21,7 @@ func TestBackupShowsItsProgress(t *testing.T) {
 		}()
 
 		var log strings.Builder
-		backup, err := followBackup(&client.App{Environment: client.Environment{Errors: &log}}, reply)
+		backup, err := followBackup(&client.App{Environment: client.Environment{Errors: &log}}, reply, func() {})
 		if err != nil || backup.ID != "b1" || !strings.Contains(log.String(), "MiB") {
 			t.Errorf("got %+v, %v; printed %q", backup, err, log.String())
 		}
@@ -66,4 +66,23 @@ func TestAnEmptyListNamesAHostThatHasABackup(t *testing.T) {
 			t.Errorf("with a backup at %v, printed %q", last, log.String())
 		}
 	}
+}
+
+func TestBackupThatStandsStillSaysWhatItWaitsFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reply, unit := io.Pipe()
+		go func() {
+			for range 10 {
+				fmt.Fprintln(unit, 0)
+				time.Sleep(time.Second)
+			}
+			unit.Close()
+		}()
+
+		var log strings.Builder
+		a := &client.App{Environment: client.Environment{Errors: &log}}
+		if _, err := followBackup(a, reply, a.NoteIfSlow("the bucket")); err == nil || log.String() != "waiting for the bucket\n" {
+			t.Errorf("got %v; printed %q", err, log.String())
+		}
+	})
 }

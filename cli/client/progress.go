@@ -3,6 +3,7 @@ package client
 import (
 	"fmt"
 	"math"
+	"sync"
 	"time"
 
 	"colloid.net/cli/output"
@@ -142,6 +143,24 @@ func (a *App) clearProgress() {
 	if a.showsProgress.Swap(false) {
 		fmt.Fprint(a.Errors, eraseLine)
 	}
+}
+
+// silenceMax is how long a command may wait without saying what for.
+const silenceMax = 5 * time.Second
+
+// NoteIfSlow says what the command waits for, unless stop is called within a few seconds. stop may be called more than once.
+func (a *App) NoteIfSlow(awaited string) (stop func()) {
+	said := make(chan struct{})
+	timer := time.AfterFunc(silenceMax, func() {
+		defer close(said)
+		a.TalkOnce("waiting for %s", awaited)
+	})
+
+	return sync.OnceFunc(func() {
+		if !timer.Stop() {
+			<-said
+		}
+	})
 }
 
 // FetchOf returns the sum of the fetches that the instances of a workload wait for.
