@@ -47,8 +47,8 @@ func FuzzFollowBackup(f *testing.F) {
 	f.Add(`1 2 {"id": "b1"}`)
 	f.Fuzz(func(t *testing.T, reply string) {
 		a := &client.App{Environment: client.Environment{Errors: io.Discard}}
-		want, wantErr := followBackup(a, strings.NewReader(reply))
-		got, err := followBackup(a, strings.NewReader("7\n"+reply))
+		want, wantErr := followBackup(a, strings.NewReader(reply), func() {})
+		got, err := followBackup(a, strings.NewReader("7\n"+reply), func() {})
 		if got.ID != want.ID || (err == nil) != (wantErr == nil) {
 			t.Errorf("after a line of progress, got %q, %v; want %q, %v", got.ID, err, want.ID, wantErr)
 		}

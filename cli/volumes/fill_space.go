@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -209,13 +210,17 @@ func (s *Space) add(f *Fill, size treeSize, cached uint64, isLive bool) {
 }
 
 // decidingHost returns the host with the least free space among the roomiest majority of some replicas, which is what a volume needs.
+// A host that does not report its space may have plenty.
 func decidingHost(status *api.Status, replicas int) (name string, free uint64) {
-	hosts := slices.DeleteFunc(slices.Clone(status.Cells), func(c api.CellInfo) bool { return !c.InPlacement || c.VolumeSpaceMiB == nil })
-	if len(hosts) == 0 {
+	hosts := slices.DeleteFunc(slices.Clone(status.Cells), func(c api.CellInfo) bool { return !c.InPlacement })
+	freeMiB := func(c api.CellInfo) uint32 { return *cmp.Or(c.VolumeSpaceMiB, new(uint32(math.MaxUint32))) }
+	slices.SortStableFunc(hosts, func(a, b api.CellInfo) int { return cmp.Compare(freeMiB(b), freeMiB(a)) })
+
+	position := min(replicas, len(hosts)) / 2
+	if len(hosts) == 0 || hosts[position].VolumeSpaceMiB == nil {
 		return "", 0
 	}
 
-	slices.SortStableFunc(hosts, func(a, b api.CellInfo) int { return cmp.Compare(*b.VolumeSpaceMiB, *a.VolumeSpaceMiB) })
-	host := hosts[min(replicas, len(hosts))/2]
+	host := hosts[position]
 	return client.CellName(status, host.ID), uint64(*host.VolumeSpaceMiB) << 20
 }

@@ -18,7 +18,7 @@ func TestAMajorityOfTheReplicasNeedsTheSpace(t *testing.T) {
 		{3, []uint32{10, 10, 10, 40, 30}, 30},
 		{1, []uint32{10, 30, 20}, 30},
 	} {
-		status := &api.Status{Cells: []api.CellInfo{{VolumeSpaceMiB: new(uint32(99))}, {InPlacement: true}}}
+		status := &api.Status{Cells: []api.CellInfo{{VolumeSpaceMiB: new(uint32(99))}}}
 		for _, mib := range c.freeMiB {
 			status.Cells = append(status.Cells, api.CellInfo{InPlacement: true, VolumeSpaceMiB: &mib})
 		}

@@ -83,20 +83,22 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 type Operation int32
 
 const (
-	Operation_OPERATION_UNKNOWN    Operation = 0
-	Operation_OPERATION_HEADER     Operation = 1 // returns the header of a snapshot and retains it until the stream closes
-	Operation_OPERATION_CHUNKS     Operation = 2 // data holds hashes; returns one reply for each, empty if the chunk is missing
-	Operation_OPERATION_ROOTS      Operation = 3 // returns the 256 bucket roots
-	Operation_OPERATION_BUCKET     Operation = 4 // data holds a bucket's number; returns its hashes
-	Operation_OPERATION_HISTORY    Operation = 5
-	Operation_OPERATION_SNAPSHOT   Operation = 6
-	Operation_OPERATION_RESTORE    Operation = 7
-	Operation_OPERATION_EXPORT     Operation = 8
-	Operation_OPERATION_IMPORT     Operation = 9 // followed by Reply messages with a tar archive, and one with done
-	Operation_OPERATION_SCRUB      Operation = 10
-	Operation_OPERATION_DISCARD    Operation = 11 // deletes a branch
-	Operation_OPERATION_LIST       Operation = 43 // returns the volumes that exist in the group
-	Operation_OPERATION_FILL       Operation = 44 // adds a volume that does not exist; followed by an archive of it, as for IMPORT
+	Operation_OPERATION_UNKNOWN  Operation = 0
+	Operation_OPERATION_HEADER   Operation = 1 // returns the header of a snapshot and retains it until the stream closes
+	Operation_OPERATION_CHUNKS   Operation = 2 // data holds hashes; returns one reply for each, empty if the chunk is missing
+	Operation_OPERATION_ROOTS    Operation = 3 // returns the 256 bucket roots
+	Operation_OPERATION_BUCKET   Operation = 4 // data holds a bucket's number; returns its hashes
+	Operation_OPERATION_HISTORY  Operation = 5
+	Operation_OPERATION_SNAPSHOT Operation = 6
+	Operation_OPERATION_RESTORE  Operation = 7
+	Operation_OPERATION_EXPORT   Operation = 8
+	Operation_OPERATION_IMPORT   Operation = 9 // followed by Reply messages with a tar archive, and one with done
+	Operation_OPERATION_SCRUB    Operation = 10
+	Operation_OPERATION_DISCARD  Operation = 11 // deletes a branch
+	Operation_OPERATION_LIST     Operation = 43 // returns the volumes that exist in the group
+	// Adds a volume that does not exist. The sender lists the keys of its files, and the owner answers with those that it has cached;
+	// see CacheKey. An archive of the volume follows, as for IMPORT.
+	Operation_OPERATION_FILL       Operation = 44
 	Operation_OPERATION_DELETE     Operation = 60 // deletes a snapshot
 	Operation_OPERATION_CHECK      Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the reply
 	Operation_OPERATION_REPAIR     Operation = 62 // like CHECK, but stops the instances, takes a snapshot and repairs the volume
@@ -2181,6 +2183,7 @@ type Request struct {
 	// RESTORE: fill the lost blocks of a synchronous volume's snapshot with zeros. EXPORT: first read all blocks, and leave out the
 	// files that use lost ones.
 	AcceptDamage  bool `protobuf:"varint,101,opt,name=accept_damage,json=acceptDamage,proto3" json:"accept_damage,omitempty"`
+	Early         bool `protobuf:"varint,130,opt,name=early,proto3" json:"early,omitempty"` // FILL: only cache the files, and add no volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2453,6 +2456,13 @@ func (x *Request) GetAcceptDamage() bool {
 	return false
 }
 
+func (x *Request) GetEarly() bool {
+	if x != nil {
+		return x.Early
+	}
+	return false
+}
+
 // Reply answers a Request. The last reply has done set.
 type Reply struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -2475,22 +2485,25 @@ type Reply struct {
 	Result   *Summary `protobuf:"bytes,80,opt,name=result,proto3" json:"result,omitempty"`      // SNAPSHOT, PREPARE
 	Captured int64    `protobuf:"varint,81,opt,name=captured,proto3" json:"captured,omitempty"` // SNAPSHOT: when the volume last equalled the result, in Unix nanoseconds
 	// SNAPSHOT: the base is at hand. PREPARE: the snapshot is, so a failure has another cause.
-	Found         bool     `protobuf:"varint,82,opt,name=found,proto3" json:"found,omitempty"`
-	Damaged       bool     `protobuf:"varint,83,opt,name=damaged,proto3" json:"damaged,omitempty"`  // RECEIVE, VERIFY: the chain is at fault. EXPORT with accept_damage: some blocks are lost
-	Verified      []byte   `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
-	Files         []*File  `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
-	Untrusted     bool     `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"`                // EXPORT, FILES: see Summary
-	Needed        uint64   `protobuf:"varint,100,opt,name=needed,proto3" json:"needed,omitempty"`                     // PREPARE: the bytes that the restore takes on each host of a synchronous volume
-	Incomplete    bool     `protobuf:"varint,101,opt,name=incomplete,proto3" json:"incomplete,omitempty"`             // a rollback or an import of a synchronous volume has begun and not finished
-	Unlisted      string   `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`                   // why the cell cannot list the snapshots of a synchronous volume
-	Ranges        []int64  `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`              // DISK and its operations: as in Request, in ascending order
-	DiskSize      int64    `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"` // DISK
-	Fallback      string   `protobuf:"bytes,122,opt,name=fallback,proto3" json:"fallback,omitempty"`                  // with damaged: the newest earlier backup that does not need the damaged piece of a disk image
-	NoSpace       bool     `protobuf:"varint,123,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`    // the error is that the hosts of a synchronous volume have no free space
-	Transferring  bool     `protobuf:"varint,124,opt,name=transferring,proto3" json:"transferring,omitempty"`         // HISTORY: the group has an unfinished transfer
-	Resumable     bool     `protobuf:"varint,125,opt,name=resumable,proto3" json:"resumable,omitempty"`               // a transfer was interrupted, and repeating the request continues it
-	Readable      string   `protobuf:"bytes,90,opt,name=readable,proto3" json:"readable,omitempty"`                   // see Connect
-	Lineage       *Lineage `protobuf:"bytes,126,opt,name=lineage,proto3" json:"lineage,omitempty"`                    // from the owner of a synchronous volume, together with its snapshots
+	Found         bool              `protobuf:"varint,82,opt,name=found,proto3" json:"found,omitempty"`
+	Damaged       bool              `protobuf:"varint,83,opt,name=damaged,proto3" json:"damaged,omitempty"`  // RECEIVE, VERIFY: the chain is at fault. EXPORT with accept_damage: some blocks are lost
+	Verified      []byte            `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
+	Files         []*File           `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
+	Untrusted     bool              `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"`                                                                      // EXPORT, FILES: see Summary
+	Needed        uint64            `protobuf:"varint,100,opt,name=needed,proto3" json:"needed,omitempty"`                                                                           // PREPARE: the bytes that the restore takes on each host of a synchronous volume
+	Incomplete    bool              `protobuf:"varint,101,opt,name=incomplete,proto3" json:"incomplete,omitempty"`                                                                   // a rollback or an import of a synchronous volume has begun and not finished
+	Unlisted      string            `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`                                                                         // why the cell cannot list the snapshots of a synchronous volume
+	Ranges        []int64           `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`                                                                    // DISK and its operations: as in Request, in ascending order
+	DiskSize      int64             `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`                                                       // DISK
+	Fallback      string            `protobuf:"bytes,122,opt,name=fallback,proto3" json:"fallback,omitempty"`                                                                        // with damaged: the newest earlier backup that does not need the damaged piece of a disk image
+	NoSpace       bool              `protobuf:"varint,123,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`                                                          // the error is that the hosts of a synchronous volume have no free space
+	Transferring  bool              `protobuf:"varint,124,opt,name=transferring,proto3" json:"transferring,omitempty"`                                                               // HISTORY: the group has an unfinished transfer
+	Resumable     bool              `protobuf:"varint,125,opt,name=resumable,proto3" json:"resumable,omitempty"`                                                                     // a transfer was interrupted, and repeating the request continues it
+	Readable      string            `protobuf:"bytes,90,opt,name=readable,proto3" json:"readable,omitempty"`                                                                         // see Connect
+	Lineage       *Lineage          `protobuf:"bytes,126,opt,name=lineage,proto3" json:"lineage,omitempty"`                                                                          // from the owner of a synchronous volume, together with its snapshots
+	Keys          []byte            `protobuf:"bytes,130,opt,name=keys,proto3" json:"keys,omitempty"`                                                                                // FILL: a part of a list of CacheKeys
+	KeysDone      bool              `protobuf:"varint,131,opt,name=keys_done,json=keysDone,proto3" json:"keys_done,omitempty"`                                                       // FILL: that list is complete
+	Cached        map[string]uint64 `protobuf:"bytes,132,rep,name=cached,proto3" json:"cached,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // LIST: by volume, the bytes that unfinished fills have cached
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2745,6 +2758,27 @@ func (x *Reply) GetReadable() string {
 func (x *Reply) GetLineage() *Lineage {
 	if x != nil {
 		return x.Lineage
+	}
+	return nil
+}
+
+func (x *Reply) GetKeys() []byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *Reply) GetKeysDone() bool {
+	if x != nil {
+		return x.KeysDone
+	}
+	return false
+}
+
+func (x *Reply) GetCached() map[string]uint64 {
+	if x != nil {
+		return x.Cached
 	}
 	return nil
 }
@@ -3183,7 +3217,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xb7\a\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xce\a\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -3219,7 +3253,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x05queue\x18} \x01(\bR\x05queue\x12\x15\n" +
 	"\x06is_new\x18~ \x01(\bR\x05isNew\x12\x1a\n" +
 	"\breserved\x18d \x01(\x04R\breserved\x12#\n" +
-	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\xbd\b\n" +
+	"\raccept_damage\x18e \x01(\bR\facceptDamage\x12\x15\n" +
+	"\x05early\x18\x82\x01 \x01(\bR\x05early\"\xe7\t\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -3256,10 +3291,16 @@ const file_volume_proto_rawDesc = "" +
 	"\ftransferring\x18| \x01(\bR\ftransferring\x12\x1c\n" +
 	"\tresumable\x18} \x01(\bR\tresumable\x12\x1a\n" +
 	"\breadable\x18Z \x01(\tR\breadable\x121\n" +
-	"\alineage\x18~ \x01(\v2\x17.colloid.volume.LineageR\alineage\x1a:\n" +
+	"\alineage\x18~ \x01(\v2\x17.colloid.volume.LineageR\alineage\x12\x13\n" +
+	"\x04keys\x18\x82\x01 \x01(\fR\x04keys\x12\x1c\n" +
+	"\tkeys_done\x18\x83\x01 \x01(\bR\bkeysDone\x12:\n" +
+	"\x06cached\x18\x84\x01 \x03(\v2!.colloid.volume.Reply.CachedEntryR\x06cached\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"I\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a9\n" +
+	"\vCachedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"I\n" +
 	"\aLineage\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x04R\x04last\x12\x14\n" +
@@ -3332,7 +3373,7 @@ func file_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_volume_proto_goTypes = []any{
 	(Role)(0),             // 0: colloid.volume.Role
 	(Operation)(0),        // 1: colloid.volume.Operation
@@ -3364,6 +3405,7 @@ var file_volume_proto_goTypes = []any{
 	(*Note)(nil),          // 27: colloid.volume.Note
 	nil,                   // 28: colloid.volume.Desired.LimitsEntry
 	nil,                   // 29: colloid.volume.Reply.VolumesEntry
+	nil,                   // 30: colloid.volume.Reply.CachedEntry
 }
 var file_volume_proto_depIdxs = []int32{
 	3,  // 0: colloid.volume.Command.desired:type_name -> colloid.volume.Desired
@@ -3392,11 +3434,12 @@ var file_volume_proto_depIdxs = []int32{
 	12, // 23: colloid.volume.Reply.result:type_name -> colloid.volume.Summary
 	25, // 24: colloid.volume.Reply.files:type_name -> colloid.volume.File
 	24, // 25: colloid.volume.Reply.lineage:type_name -> colloid.volume.Lineage
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	30, // 26: colloid.volume.Reply.cached:type_name -> colloid.volume.Reply.CachedEntry
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_volume_proto_init() }
@@ -3423,7 +3466,7 @@ func file_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_volume_proto_rawDesc), len(file_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
