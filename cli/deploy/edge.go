@@ -13,7 +13,7 @@ import (
 )
 
 // edgeTimeout is how long an edge may take to appear in the status after host policy has turned it on.
-const edgeTimeout = 5 * time.Second
+const edgeTimeout = 10 * time.Second
 
 const edgeRemedy = "  To serve routes on ports 80 and 443, free those ports, and run:\n" +
 	"  colloid cluster policy add edged 'listen http :80' 'listen https :443'"
@@ -59,6 +59,8 @@ func (c *Change) gainsFirstRoute(st *plan.Step) bool {
 func (c *Change) hasEdge(ctx context.Context, waits bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, edgeTimeout)
 	defer cancel()
+
+	defer c.session.App.NoteIfSlow("an edge to start")()
 
 	var found bool
 	_ = c.session.Await(ctx, func() (bool, error) { // found has the result

@@ -12,7 +12,6 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
-	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -98,10 +97,10 @@ func (s Space) Err() error {
 	}
 
 	return fmt.Errorf("the copy of %s (%s) needs %s on %s, where only %s is free for volumes\n"+
-		"  Free %s there, or give /var/lib/colloid a larger disk: %s.\n"+
+		"  Free %s there, or give /var/lib/colloid a larger disk. Volumes leave a part of each disk to the host.\n"+
 		"  Or leave a large directory where it is, without replicas: mount it by its absolute path, and keep the service on that host.",
 		strings.Join(s.directories, ", "), volumeSize(s.Bytes), volumeSize(s.Needed), s.Host, volumeSize(s.Free),
-		volumeSize(s.Needed-s.Free), diskbudget.VolumesRule)
+		volumeSize(s.Needed-s.Free))
 }
 
 // CheckSpace refuses directories that would not fit into their volumes. The sizes are estimates, so force makes that a warning.

@@ -174,7 +174,8 @@ func (c *Client) sendPass(request *volumepb.Request, label string, p *pass, writ
 		}
 
 		err := r.EachKey(noteCached)
-		if isListed = r.KeysDone; isListed {
+		isListed = r.KeysDone
+		if isListed {
 			if reused := p.reused(); reused > 0 && !request.Early {
 				c.app.Talk("volume %s already has %s from an earlier copy", request.Volume, volumeSize(reused))
 			}

@@ -28,7 +28,7 @@ func TestAlarmNamesTheContainerThatTakesTheDisk(t *testing.T) {
 	hasAlarm := func(text string) func(*api.Status) bool {
 		return func(s *api.Status) bool {
 			return slices.ContainsFunc(s.Alarms, func(a api.Alarm) bool {
-				return a.Code == api.AlarmWorkloadFillingDisk && strings.Contains(a.Text, "shop-db") && strings.Contains(a.Text, text)
+				return a.Code == api.AlarmWorkloadFillingDisk && strings.Contains(a.Text, text)
 			})
 		}
 	}
@@ -39,7 +39,7 @@ func TestAlarmNamesTheContainerThatTakesTheDisk(t *testing.T) {
 	// 13 % stay free, so nothing is killed.
 	const leave13 = "head -c $(df -k /data | awk 'END { print int($(NF-2) - $(NF-4) * 0.13) * 1024 }') /dev/zero"
 	n.run(cell, 0, "exec", "shop-db", "sh", "-c", leave13+" >/log")
-	n.await(cell, "an alarm about the layer", hasAlarm("outside its volumes"))
+	n.await(cell, "an alarm about the layer", hasAlarm("shop-db has"))
 	n.run(cell, 0, "exec", "shop-db", "rm", "/log")
 	awaitRecovery()
 
@@ -53,6 +53,6 @@ func TestAlarmNamesTheContainerThatTakesTheDisk(t *testing.T) {
 	awaitRecovery()
 
 	// A deleted file keeps its space while it is open.
-	n.run(cell, 0, "exec", "-d", "shop-db", "sh", "-c", "exec 3>/log; rm /log; cat /dev/zero >&3; sleep 1000")
-	n.await(cell, "a kill", hasAlarm("was killed"))
+	n.deploy(n.scripted("job greedy", "exec 3>/log; rm /log; cat /dev/zero >&3; exec sleep 1000", "restart never"))
+	n.await(cell, "a kill", hasAlarm("greedy was killed"))
 }

@@ -15,7 +15,7 @@ import (
 	"colloid.net/test/dockerd"
 )
 
-// It does not run in parallel, because it changes PATH.
+// Not parallel, because it changes PATH.
 func TestImagePushedFromDockerGetsItsRegistrysUpdates(t *testing.T) {
 	testenv.Suite(t, "test-docker")
 	dockerd.Needs(t)
