@@ -24,6 +24,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
@@ -61,6 +62,7 @@ var signingCommands = map[string][]string{
 	"port-forward": {"port-forward shop-web 0:80"},
 
 	"cluster export": {"cluster export"},
+	"moved abandon":  {"moved abandon moving"},
 
 	"cells drain":    {"! cells drain host4 --detach"},
 	"cells reboot":   {"$ cells reboot host2 --yes --timeout 1ns"},
@@ -299,6 +301,10 @@ func (l *laptop) deploy() clitest.State {
 	saved.Project = "saved"
 	encoded, _ := workload.Encode(saved)
 	c.Backup = []api.BackupDefinition{{Key: "spread.saved-web", Spec: encoded}}
+
+	saved.Project = "moving"
+	encoded, _ = workload.Encode(plan.Move{ID: 1, Run: 1}.Hold(saved, workload.RestoreReplacing))
+	add(trusttest.Sign(c.Store, "admin", "spread.moving-web", encoded))
 
 	l.write("edited.colloid", strings.Replace(l.run(c, "get shop-web").Output, "replicas 1", "replicas 4", 1))
 	return c.State

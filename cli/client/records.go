@@ -66,3 +66,8 @@ func (a *App) NextImage(name, image string) Record[NextImage] {
 func (a *App) SeenWarnings(project string) Record[[]string] {
 	return recordIn[[]string](a.PushedImages(), "warnings "+project)
 }
+
+// MoveJournal returns the record of an unfinished move of a project from this machine's Docker.
+func MoveJournal[T any](a *App, project string) Record[T] {
+	return recordIn[T](a.PushedImages(), "move "+project)
+}

@@ -51,18 +51,33 @@ type answer struct {
 	host *client.Session
 }
 
-// ReviewPolicy prints everything that the workloads need from host policy, as one command. It reports whether a
-// workload is known to be unable to run until then.
-func ReviewPolicy(ctx context.Context, s *client.Session, steps []*plan.Step) (isBlocked bool) {
+// ReviewPolicy prints everything that the workloads need from host policy, as one command.
+func ReviewPolicy(ctx context.Context, s *client.Session, steps []*plan.Step) {
+	for _, line := range policyAdvice(reviewPolicy(ctx, s, steps).missing) {
+		s.App.Talk("%s", line)
+	}
+}
+
+// DividePolicy is like [ReviewPolicy], but prints nothing about the needs. It returns the arguments of `colloid cluster policy add
+// runnerd` that meet the harmless ones which isGranted accepts, and the lines of advice about all others.
+func DividePolicy(ctx context.Context, s *client.Session, steps []*plan.Step, isGranted func(hostaccess.Need) bool) (granted, advice []string) {
+	var accepted, others []missingNeed
+	for _, m := range reviewPolicy(ctx, s, steps).missing {
+		if m.Danger()+m.danger == "" && isGranted(m.Need) {
+			accepted = append(accepted, m)
+		} else {
+			others = append(others, m)
+		}
+	}
+	return statementsFor(accepted), policyAdvice(others)
+}
+
+func reviewPolicy(ctx context.Context, s *client.Session, steps []*plan.Step) *policyReview {
 	r := &policyReview{app: s.App, session: s}
 	for _, st := range steps {
 		r.review(ctx, st)
 	}
-
-	for _, line := range policyAdvice(r.missing) {
-		r.app.Talk("%s", line)
-	}
-	return r.isBlocked
+	return r
 }
 
 func (r *policyReview) review(ctx context.Context, st *plan.Step) {
@@ -213,27 +228,30 @@ func policyAdvice(missing []missingNeed) (lines []string) {
 			continue
 		}
 
-		if !slices.Contains(safe, m) {
-			safe = append(safe, m)
-		}
+		safe = append(safe, m)
 	}
 	lines = output.Group(lines...)
 
-	var statements []string
-	for _, m := range safe {
-		covers := func(other missingNeed) bool {
-			return other != m && (other.host == "" || other.host == m.host) && other.Covers(m.Need)
-		}
-		if !slices.ContainsFunc(safe, covers) {
-			statements = append(statements, strings.TrimPrefix(m.host+": "+m.Statement(), ": "))
-		}
-	}
+	statements := statementsFor(safe)
 	if len(statements) == 0 {
 		return lines
 	}
 
 	return append(lines, "warning: host policy does not allow everything that these workloads need. To review and grant it, run:",
 		"  "+cmdline.Format("colloid cluster policy add runnerd %s", statements))
+}
+
+// statementsFor returns the fewest statements that meet some needs, each with its host unless it is for all.
+func statementsFor(missing []missingNeed) (statements []string) {
+	for i, m := range missing {
+		covers := func(other missingNeed) bool {
+			return other != m && (other.host == "" || other.host == m.host) && other.Covers(m.Need)
+		}
+		if !slices.ContainsFunc(missing, covers) && !slices.Contains(missing[:i], m) {
+			statements = append(statements, strings.TrimPrefix(m.host+": "+m.Statement(), ": "))
+		}
+	}
+	return statements
 }
 
 // cellNumber parses the ID of a cell. It returns 0 for an invalid ID.

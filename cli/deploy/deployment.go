@@ -35,10 +35,13 @@ type Deployment struct {
 	Histories map[string]*History // by project; like status, from before the writes
 	ids       map[string]string   // by project, of the releases for which snapshots were taken
 	unsaved   []string            // the projects of which some volume got no snapshot
+	actions   []string            // the lines that say what the operator still has to do
 }
 
 // Run takes the cluster to a goal, and records a release of each project that changes.
 func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal) error {
+	defer d.printActions(s.App) // last, so that no result buries them
+
 	if d.DryRun {
 		c, _, err := d.review(ctx, s, goal)
 		if err != nil || d.Preview != nil {
@@ -85,6 +88,12 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 	return d.Finish(ctx, s, d.Wait)
 }
 
+func (d *Deployment) printActions(a *client.App) {
+	for _, line := range d.actions {
+		a.Talk("%s", line)
+	}
+}
+
 // warnOfUnrepeatedJobs names the jobs that Docker Compose would run again before the services that `up` starts. A script that has
 // restored an old dump relies on that to migrate it.
 func (c *Change) warnOfUnrepeatedJobs() {
@@ -127,7 +136,8 @@ func (d *Deployment) review(ctx context.Context, s *client.Session, goal plan.Go
 		return nil, nil, err
 	}
 
-	if err := c.checkEdge(ctx, !d.DryRun && (d.Wait.Enabled || d.Wait.LikeCompose)); err != nil {
+	d.actions, err = c.checkEdge(ctx, !d.DryRun && (d.Wait.Enabled || d.Wait.LikeCompose))
+	if err != nil {
 		return nil, nil, err
 	}
 
@@ -137,7 +147,8 @@ func (d *Deployment) review(ctx context.Context, s *client.Session, goal plan.Go
 
 // checkHosts reports at once everything that the workloads still need from the hosts: their policy, and the data to import.
 func (d *Deployment) checkHosts(ctx context.Context, s *client.Session, steps []*plan.Step, filler *volumes.Filler, force bool) error {
-	isBlocked := ReviewPolicy(ctx, s, steps)
+	policy := reviewPolicy(ctx, s, steps)
+	d.actions = append(d.actions, policyAdvice(policy.missing)...)
 	if d.DryRun {
 		return filler.CheckSpace(ctx, s, force)
 	}
@@ -152,7 +163,7 @@ func (d *Deployment) checkHosts(ctx context.Context, s *client.Session, steps []
 
 	// Otherwise the workloads are written, and start as soon as the policy allows them.
 	wouldWait := d.Wait.Enabled || d.Wait.LikeCompose || slices.ContainsFunc(filler.Pending, func(fill *volumes.Fill) bool { return fill.IsNew && fill.IsAwaited })
-	if isBlocked && wouldWait {
+	if policy.isBlocked && wouldWait {
 		return exit.Errorf(exit.Failed, "nothing was written, because no host would run the workloads\n"+
 			"  Change host policy, and repeat the command.")
 	}

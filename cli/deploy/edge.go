@@ -20,7 +20,7 @@ const edgeRemedy = "  To serve routes on ports 80 and 443, free those ports, and
 
 // checkEdge reports the routes that nothing would serve, because no host is an edge. With mustServe, a new route is an error. An
 // old one only gets a warning, so that its service can still be updated.
-func (c *Change) checkEdge(ctx context.Context, mustServe bool) error {
+func (c *Change) checkEdge(ctx context.Context, mustServe bool) (warnings []string, err error) {
 	var routed []string
 	var hasNewRoute bool
 	for _, st := range c.Steps {
@@ -34,16 +34,14 @@ func (c *Change) checkEdge(ctx context.Context, mustServe bool) error {
 
 	isRefused := mustServe && hasNewRoute
 	if len(routed) == 0 || c.hasEdge(ctx, isRefused) {
-		return nil
+		return nil, nil
 	}
 
 	problem := "no host is an edge, so nothing serves the routes of " + strings.Join(routed, ", ") + "\n" + edgeRemedy
 	if isRefused {
-		return exit.Errorf(exit.Failed, "nothing was written, because %s", problem)
+		return nil, exit.Errorf(exit.Failed, "nothing was written, because %s", problem)
 	}
-
-	c.session.App.TalkOnce("warning: %s", problem)
-	return nil
+	return []string{"warning: " + problem}, nil
 }
 
 func (c *Change) gainsFirstRoute(st *plan.Step) bool {

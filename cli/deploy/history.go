@@ -10,7 +10,6 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -264,9 +263,10 @@ func (h *History) EndingLabel(id string) volumes.Label {
 	return volumes.Label{ID: id, Release: h.Current.Number, Good: h.Current.Outcome == api.ReleaseGood}
 }
 
-// BeingRestoredError returns the error for a change to a project that a restore holds.
-func BeingRestoredError(project string) error {
-	return exit.Errorf(exit.Failed, "%s", plan.BeingRestored(project))
+// BeingRestoredError returns the error for a change to a project that a restore or a move holds.
+func BeingRestoredError(status *api.Status, project string) error {
+	isMoved := func(w api.WorkloadStatus) bool { return w.FromDocker && w.Project == project }
+	return exit.Errorf(exit.Failed, "%s", cmdline.BeingHeld(project, slices.ContainsFunc(status.Workloads, isMoved)))
 }
 
 // DirectoriesOf returns the volumes of a group that the workloads mount.

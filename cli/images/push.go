@@ -80,22 +80,37 @@ other pushed image stays until you push another, or run "colloid images pull".`,
 // Push sends an image from the first builder that has it as localName to the selected cell, where it gets name. If the image came
 // from the repository of that name, later pulls follow the registry.
 func Push(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name string) (*operator.Resolved, error) {
-	return push(ctx, a, candidates, localName, name, findInRegistry)
+	var stores []Store
+	for _, b := range candidates {
+		stores = append(stores, b)
+	}
+	return push(ctx, a, stores, localName, name, findInRegistry)
+}
+
+// A Store has images on this machine. Its methods are those of [builder.Builder], and messages print it as a string.
+type Store interface {
+	Save(ctx context.Context, image, path string) error
+	Digests(ctx context.Context, image string) ([]string, error)
+}
+
+// PushFrom is like Push for one store. localName may be the ID of an image.
+func PushFrom(ctx context.Context, a *client.App, store Store, localName, name string) (*operator.Resolved, error) {
+	return push(ctx, a, []Store{store}, localName, name, findInRegistry)
 }
 
 // PushBuilt is like Push for an image that has just been built, and asks no registry.
 func PushBuilt(ctx context.Context, a *client.App, b builder.Builder, localName, name string) (*operator.Resolved, error) {
-	return push(ctx, a, []builder.Builder{b}, localName, name, nil)
+	return push(ctx, a, []Store{b}, localName, name, nil)
 }
 
 // A digestFinder returns the value of PushedImage.RegistryDigests.
-type digestFinder func(ctx context.Context, a *client.App, b builder.Builder, localName, name string) []string
+type digestFinder func(ctx context.Context, a *client.App, b Store, localName, name string) []string
 
 // registryTimeout bounds the search for a pushed image in its registry, because a push also has to work offline.
 const registryTimeout = 30 * time.Second
 
 // findInRegistry returns those of the builder's digests for an image that the repository of name confirms.
-func findInRegistry(ctx context.Context, a *client.App, b builder.Builder, localName, name string) (digests []string) {
+func findInRegistry(ctx context.Context, a *client.App, b Store, localName, name string) (digests []string) {
 	if strings.HasPrefix(name, "localhost/") {
 		return nil
 	}
@@ -130,7 +145,7 @@ func repositoryOf(name string) string {
 	return tagged[:strings.LastIndexByte(tagged, ':')]
 }
 
-func push(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name string, find digestFinder) (*operator.Resolved, error) {
+func push(ctx context.Context, a *client.App, candidates []Store, localName, name string, find digestFinder) (*operator.Resolved, error) {
 	if strings.Contains(name, "@") {
 		return nil, exit.Errorf(exit.Usage, "%s: name the image by a tag, because its digest in the cluster will differ", name)
 	}
@@ -199,13 +214,13 @@ func recordPushed(a *client.App, name string, record *client.PushedImage) {
 	}
 }
 
-func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name, path string) (builder.Builder, *os.File, error) {
+func saveImage(ctx context.Context, a *client.App, candidates []Store, localName, name, path string) (Store, *os.File, error) {
 	var failures []string
 	for _, b := range candidates {
 		_ = os.Remove(path)                                 // a failed attempt may have left a part
 		err := b.Save(ctx, client.WithTag(localName), path) // without a tag, Docker saves the whole repository
 		if ctx.Err() != nil {
-			return "", nil, ctx.Err()
+			return nil, nil, ctx.Err()
 		}
 		if err == nil {
 			a.Talk("%s: read from %s", name, b)
@@ -216,7 +231,7 @@ func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder,
 		failures = append(failures, err.Error())
 	}
 
-	return "", nil, &exit.Error{Code: exit.Failed, Lines: failures}
+	return nil, nil, &exit.Error{Code: exit.Failed, Lines: failures}
 }
 
 // sendImage loads an image on the selected cell, without the layers that the cell has.

@@ -24,6 +24,10 @@ func (p *planner) define() {
 		p.refuseIfRestoring(cmp.Or(st.Replaces, st.Key))
 
 		st.inherit(p.replaced(st))
+		if p.goal.Move != nil {
+			st.Spec = p.goal.Move.Hold(st.Spec, workload.RestoreDone)
+		}
+
 		p.locatePaths(st)
 		for _, n := range d.Notes {
 			p.note(CodeDefinition, st, n.Part, n.Message)

@@ -50,8 +50,11 @@ func (p *planner) chooseAwaitedData(g volumeGroup) {
 func (p *planner) awaitData(st *Step, v *workload.Volume) error {
 	group := st.Spec.VolumeGroup(st.Key, 0)
 	existing := FindVolume(p.view.Status, group)
-	isMounted := inheritMark(v, p.view.usersOf(st.Spec.GroupName(st.Key)))
-	isNew := existing == nil || !isMounted
+	isNew := true // each attempt at a move begins with empty groups
+	if p.goal.Move == nil {
+		isMounted := inheritMark(v, p.view.usersOf(st.Spec.GroupName(st.Key)))
+		isNew = existing == nil || !isMounted
+	}
 
 	if st.AwaitsImport && isNew {
 		v.AwaitData = max(v.AwaitData, st.Spec.Replicas, 1)

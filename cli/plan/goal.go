@@ -27,6 +27,22 @@ type Goal struct {
 	DeletesData bool
 	// CopyOf is the project whose data the workloads start with, or "".
 	CopyOf string
+	// Move is set if the workloads take over a project from Docker. The steps are then held, in the phase before their release.
+	Move *Move
+}
+
+// Move identifies one attempt at a move from Docker.
+type Move struct {
+	ID  uint64 // see workload.State.RestoreID; all attempts share it
+	Run uint32 // see workload.Restore
+}
+
+// Hold returns a spec as the attempt holds it in a phase.
+func (m Move) Hold(spec *workload.Spec, phase workload.RestorePhase) *workload.Spec {
+	held := *spec
+	held.RestoreID = m.ID
+	held.Restore = workload.Restore{Phase: phase, Run: m.Run, Plan: workload.MovePlan}
+	return &held
 }
 
 // Keys returns the keys that the goal may write or delete.

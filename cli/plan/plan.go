@@ -284,10 +284,10 @@ func (p *planner) delete() {
 			p.Deletions = append(p.Deletions, d)
 		}
 
-		switch project := p.restoredProject(key); {
-		case project == "" || p.goal.DeletesData:
+		switch refusal := p.whyHeld(key); {
+		case refusal == "" || p.goal.DeletesData:
 		case p.goal.Force:
-			p.override(CodeRestoring, key, BeingRestored(project))
+			p.override(CodeRestoring, key, refusal)
 		default:
 			p.refuseIfRestoring(key)
 		}
@@ -307,23 +307,19 @@ func (p *planner) hasSuccessor(key string) bool {
 	return false
 }
 
-// refuseIfRestoring leaves a workload to the restore that holds it.
+// refuseIfRestoring leaves a workload to the restore or the move that holds it.
 func (p *planner) refuseIfRestoring(key string) {
-	if project := p.restoredProject(key); project != "" {
-		p.refuse(CodeRestoring, key, "%s", BeingRestored(project))
+	if refusal := p.whyHeld(key); refusal != "" {
+		p.refuse(CodeRestoring, key, "%s", refusal)
 	}
 }
 
-// restoredProject returns the project whose restore holds a workload, or "". The job of `colloid run` ends in any case.
-func (p *planner) restoredProject(key string) string {
+// whyHeld returns the refusal to change a held workload, or "". The job of `colloid run` ends in any case, and a move takes over
+// from an earlier attempt.
+func (p *planner) whyHeld(key string) string {
 	held := workload.HeldBy(p.view.Workloads[key].Specs)
-	if held == nil || held.Client != "" {
+	if held == nil || held.Client != "" || (held.IsBeingMoved() && p.goal.Move != nil) {
 		return ""
 	}
-	return held.ProjectName(key)
-}
-
-// BeingRestored returns the message for a change to a project that a restore holds.
-func BeingRestored(project string) string {
-	return fmt.Sprintf("%s is being restored\n  Wait for the restore. If it was interrupted, %s.", project, cmdline.RestoreRemedy(project))
+	return cmdline.BeingHeld(held.ProjectName(key), held.IsBeingMoved())
 }

@@ -142,8 +142,13 @@ hosts and their settings, so keep it in version control.
 			if err != nil {
 				return err
 			}
-			if err := c.addCells(command.Context(), destinations, w); err != nil || o.dryRun {
+			if err := c.addCells(command.Context(), destinations, w); err != nil {
 				return err
+			}
+
+			defer c.noteDocker()
+			if o.dryRun {
+				return nil
 			}
 
 			a.Data("The cluster is ready. The current context is now %s.\n"+

@@ -72,3 +72,17 @@ func (c *change) warnOfLocalKeys() {
 		"  To move them, copy %s to ~/.config/colloid on your own machine, and %s to any directory there.\n"+
 		"  Check that `colloid status` works in that directory, and then delete %[1]s here.", directory, c.path)
 }
+
+// noteDocker names the hosts whose Docker may have a project to move. Only a command on such a host can find that project.
+func (c *change) noteDocker() {
+	for _, entry := range c.file.Hosts {
+		switch h := c.hosts[entry]; {
+		case h == nil || h.facts["docker_data"] == "":
+		case c.target.IsLocal(entry.Destination):
+			c.app.Talk("This host has Docker. To move a project with its data, run `colloid up` in the project's directory.")
+		default:
+			c.app.Talk("warning: %s has Docker's data, and a deploy from this machine starts without that data\n"+
+				"  To keep a project's data, follow the guide \"Move a project from Docker\" (docs/guides/from-docker.md).", entry.Destination)
+		}
+	}
+}

@@ -45,6 +45,10 @@ if has systemctl; then
 	echo "systemd_state=$(systemctl is-system-running 2>/dev/null)"
 fi
 if has curl; then echo downloader=yes; fi
+docker_root=$(sed -n 's/.*"data-root" *: *"\([^"]*\)".*/\1/p' /etc/docker/daemon.json 2>/dev/null)
+for directory in "$docker_root" /var/lib/docker /var/snap/docker/common/var-lib-docker; do
+	if [ -d "$directory" ]; then echo docker_data=yes; fi
+done
 if has restic; then echo restic=yes; fi
 if has mke2fs || [ -e /usr/sbin/mke2fs ]; then echo e2fsprogs=yes; fi
 # The package's last script creates the marker.

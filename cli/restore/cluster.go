@@ -328,26 +328,3 @@ func describeSource(v VolumeChange) string {
 	}
 	return fmt.Sprint("the data of ", v.Source)
 }
-
-// attend keeps the cluster from raising an alarm about held projects, until stop is called.
-func attend(ctx context.Context, a *client.App, plans []*restorePlan) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	beat := func() (bool, error) {
-		cell, err := a.Dial()
-		if err != nil {
-			return false, nil // the alarm is raised too early, which is harmless
-		}
-		defer cell.Close()
-		defer context.AfterFunc(ctx, func() { cell.Close() })()
-
-		for _, p := range plans {
-			_, _ = cell.Client.Do(api.CodeAttendRestore, []byte(p.Project))
-		}
-		return false, nil
-	}
-
-	first := time.AfterFunc(api.RestoreHeartbeat, func() { _ = client.Poll(ctx, api.RestoreHeartbeat, beat) })
-	context.AfterFunc(ctx, func() { first.Stop() })
-
-	return cancel
-}

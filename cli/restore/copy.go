@@ -101,7 +101,7 @@ func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project st
 	if len(interrupted) > 0 {
 		i := interrupted[0]
 		if i.plans[0].From != c.from || c.flags.DryRun {
-			return false, deploy.BeingRestoredError(project)
+			return false, exit.Errorf(exit.Failed, "%s", cmdline.BeingHeld(project, false))
 		}
 
 		s.App.Talk("finishing the interrupted copy")
@@ -321,7 +321,7 @@ func (c *Copier) stateOf(ctx context.Context, s *client.Session, status *api.Sta
 	// Some volumes of the original may have been replaced already, and others not.
 	isBeingRestored := func(w api.WorkloadStatus) bool { return w.Restoring && w.Project == c.from }
 	if slices.ContainsFunc(status.Workloads, isBeingRestored) {
-		return State{}, deploy.BeingRestoredError(c.from)
+		return State{}, deploy.BeingRestoredError(status, c.from)
 	}
 
 	if !c.at.IsZero() {

@@ -195,7 +195,7 @@ func newRestore(s *client.Session, h *deploy.History, summary string) (*Restore,
 		switch {
 		case deploy.ProjectOf(w.Key, w.Project) != h.Project:
 		case w.Restoring:
-			return nil, deploy.BeingRestoredError(h.Project)
+			return nil, deploy.BeingRestoredError(h.Status, h.Project)
 		case w.State == api.WorkloadConflict:
 			return nil, exit.Errorf(exit.Conflict, "%s is in conflict\n  Run `%s` first.",
 				client.NameOf(w.Key), cmdline.Format("colloid resolve %s", client.NameOf(w.Key)))
@@ -459,7 +459,7 @@ func (r *Restore) validateHolds() error {
 		}
 	}
 
-	trial := &restorePlan{ID: r.raiseID(newRestoreID()), From: r.plan.From}
+	trial := &restorePlan{ID: deploy.RaiseRestoreID(deploy.NewRestoreID(), r.history.Stored), From: r.plan.From}
 	holder := &procedure{run: math.MaxUint32}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		encoded, err := workload.Encode(holder.held(trial, specs[key], workload.RestoreReplacing))

@@ -46,14 +46,14 @@ func newBatch(ctx context.Context, s *client.Session, options Options) *batch {
 
 // begin carries out new plans, and returns once their workloads are released.
 func (b *batch) begin(restores ...*Restore) {
-	id := newRestoreID()
+	id := deploy.NewRestoreID()
 	var plans []*restorePlan
 	for _, r := range restores {
 		r.plan.prepare = func() error {
 			if err := r.verifySources(b.ctx, b.session, b.options.Timeout); err != nil {
 				return err
 			}
-			if err := r.store(b.session, r.raiseID(id)); err != nil {
+			if err := r.store(b.session, deploy.RaiseRestoreID(id, r.history.Stored)); err != nil {
 				return err
 			}
 			return confirmWithPeers(b.session)
@@ -80,23 +80,6 @@ func (b *batch) finish() error {
 		return exit.Silent(exit.Failed)
 	}
 	return err
-}
-
-// randomBits is the number of low bits in the ID of a restore that tell concurrent restores apart.
-const randomBits = 16
-
-func newRestoreID() uint64 {
-	return uint64(time.Now().UnixMilli())<<randomBits | rand.Uint64N(1<<randomBits)
-}
-
-// raiseID returns id, or a higher one if an earlier restore of the project had a clock that was ahead. The other projects of a
-// batch keep theirs, because a workload can claim any ID.
-func (r *Restore) raiseID(id uint64) uint64 {
-	stamp := id >> randomBits
-	for _, spec := range r.history.Stored {
-		stamp = max(stamp, spec.RestoreID>>randomBits+1)
-	}
-	return stamp<<randomBits | id%(1<<randomBits)
 }
 
 func formatRestoreID(id uint64) string { return fmt.Sprintf("%016x", id) }
@@ -189,11 +172,16 @@ func (r *Restore) checkUnchanged(s *client.Session) error {
 // execute takes steps 2 to 5, and records the releases.
 func (b *batch) execute(plans []*restorePlan, outcome workload.RestorePhase) {
 	plans = b.results.remaining(plans)
-	c := &sessionCluster{session: b.session, timeout: b.options.Timeout, ticket: newRestoreID(), released: b.released}
+	c := &sessionCluster{session: b.session, timeout: b.options.Timeout, ticket: deploy.NewRestoreID(), released: b.released}
 	c.persists = slices.ContainsFunc(plans, (*restorePlan).readsBackup)
 	r := &procedure{cluster: c, plans: plans, outcome: outcome, run: rand.Uint32(), results: b.results}
 
-	stop := attend(b.ctx, b.session.App, plans)
+	var projects []string
+	for _, p := range plans {
+		projects = append(projects, p.Project)
+	}
+
+	stop := deploy.Attend(b.ctx, b.session.App, projects...)
 	r.execute(b.ctx)
 	stop()
 	b.incomplete = b.incomplete || c.incomplete
@@ -331,6 +319,11 @@ func (b *batch) findInterrupted(project string) ([]Interrupted, error) {
 	for _, name := range slices.Sorted(maps.Keys(holds)) {
 		hold := latest(name)
 		if project != "" && (holds[project] == nil || hold.RestoreID != latest(project).RestoreID) {
+			continue
+		}
+
+		if hold.IsBeingMoved() {
+			b.results[name] = exit.Errorf(exit.Failed, "%s", cmdline.BeingHeld(name, true))
 			continue
 		}
 

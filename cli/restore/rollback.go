@@ -235,7 +235,7 @@ func (r *rollback) chooseTarget(s *client.Session, name, release string) (c roll
 	}
 
 	if h.IsBeingRestored() {
-		return c, deploy.BeingRestoredError(h.Project)
+		return c, deploy.BeingRestoredError(h.Status, h.Project)
 	}
 	if h.Project != client.NameOf(name) {
 		return c, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole\n  Use `%s`.",

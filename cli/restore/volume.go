@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
@@ -112,7 +113,7 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 	}
 
 	state.Source.AcceptDamage = c.acceptsDamage
-	target := volumes.Target{Name: v.Name, IsAlone: true, NoUndo: noUndo, Timeout: timeout, Ticket: newRestoreID()}
+	target := volumes.Target{Name: v.Name, IsAlone: true, NoUndo: noUndo, Timeout: timeout, Ticket: deploy.NewRestoreID()}
 	if err := target.Prepare(ctx, s, state.Source); err != nil {
 		return exit.WithLine(err, "nothing was changed")
 	}

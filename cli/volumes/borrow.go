@@ -87,9 +87,7 @@ func (c *Client) refuseHeld() error {
 	for _, w := range c.status.Workloads {
 		if w.Restoring && w.VolumeGroup == group {
 			project := cmp.Or(w.Project, client.NameOf(w.Key))
-			return exit.Errorf(exit.Failed, "volume %s belongs to %s, which is being restored\n"+
-				"  Wait for the restore. If it was interrupted, %s.",
-				c.Name, project, cmdline.RestoreRemedy(project))
+			return exit.Errorf(exit.Failed, "cannot change volume %s: %s", c.Name, cmdline.BeingHeld(project, w.FromDocker))
 		}
 	}
 	return nil

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"slices"
 	"time"
@@ -153,7 +155,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 			f.App.Talk("warning: volume %s is not filled from %s, because it waits for `%s`",
 				fill.Volume, fill.Directory, cmdline.Format("colloid volumes import %s FILE", fill.Group))
 		default:
-			if c.isSynchronous() && len(existing) > 0 {
+			if c.isSynchronous() && len(existing) > 0 && !fill.Import.IsHere { // a move has not started them yet
 				f.App.Talk("the workloads of the synchronous volume %s are stopped while %s is added to it", c.Name, fill.Volume)
 			}
 			if err := c.fill(fill); err != nil {
@@ -203,6 +205,7 @@ func (f *Fill) compare(a *client.App, fingerprint []byte) {
 	case f.IsOnHost && f.Import.Host != "":
 		a.Talk("warning: %s is NOT imported, because volume %s already has data", f.Directory, f.Volume)
 	case f.IsOnHost:
+	case errors.Is(f.err, fs.ErrPermission) && len(fingerprint) > 0: // root has copied it, as in a move from Docker
 	case f.err != nil:
 		a.Talk("warning: %v; the volume keeps its data", f.err)
 	case f.tree.files() == 0 || bytes.Equal(fingerprint, f.tree.fingerprint):

@@ -32,6 +32,7 @@ type Import struct {
 	Host       string   // the host that has the paths, or ""
 	StartEmpty bool     // the volume of a path that Host lacks may start empty
 	Allowed    []string // the sensitive paths that the operator has confirmed
+	IsHere     bool     // Host is the operator's own machine, which messages need not name
 }
 
 // The lines with which the CLI of a host addresses the operator's. All others are messages for the operator.
@@ -190,10 +191,15 @@ func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, 
 	defer process.Close()
 	defer context.AfterFunc(ctx, func() { process.Close() })()
 
+	name, prefix := f.Import.Host, f.Import.Host+": "
+	if f.Import.IsHere {
+		name, prefix = "this host", ""
+	}
+
 	lines := bufio.NewScanner(process)
 	for lines.Scan() {
 		if line := lines.Text(); line != lineMissing && line != lineSign && !strings.HasPrefix(line, lineSize) {
-			host.App.Talk("%s: %s", f.Import.Host, output.Printable(line))
+			host.App.Talk("%s%s", prefix, output.Printable(line))
 		} else if err := each(line); err != nil {
 			return err
 		}
@@ -203,7 +209,7 @@ func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, 
 	}
 
 	if err := process.Err(); err != nil {
-		return fmt.Errorf("read %s as root on %s: %w", f.Directory, f.Import.Host, err)
+		return fmt.Errorf("read %s as root on %s: %w", f.Directory, name, err)
 	}
 	return nil
 }
@@ -235,7 +241,7 @@ func (c *Client) fillFromHost(f *Fill) error {
 		err = c.fillFromHere(f)
 	}
 
-	if err == nil && !c.isEarly {
+	if err == nil && !c.isEarly && !f.Import.IsHere {
 		c.app.Talk("imported %s from %s into volume %s; the original is unchanged, and no longer used", f.Directory, f.Import.Host, f.Volume)
 	}
 	return err

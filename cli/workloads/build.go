@@ -32,7 +32,7 @@ func (f *buildFlags) register(command *cobra.Command) {
 func (f *buildFlags) buildNeeded(ctx context.Context, a *client.App, p *placedProject, all []draft) error {
 	needed := slices.DeleteFunc(slices.Clone(all), func(d draft) bool {
 		key := cmp.Or(d.basis, d.Key)
-		if f.never || !p.BuildsImage(client.NameOf(key)) {
+		if f.never || d.isPinnedAnew || !p.BuildsImage(client.NameOf(key)) {
 			return true
 		}
 		return !f.always && (d.hasImageLineOf(p.stored[key]) || imageExists(ctx, a, d.Spec.Image))

@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/plan"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -51,7 +52,7 @@ func findCopyJob(s *client.Session, name, file string) (*draft, error) {
 	stored := registers.Get(key)
 	specs := client.SpecsIn(stored)
 	if held := workload.HeldBy(specs); held != nil {
-		return nil, exit.Errorf(exit.Failed, "%s", plan.BeingRestored(held.ProjectName(key)))
+		return nil, exit.Errorf(exit.Failed, "%s", cmdline.BeingHeld(held.ProjectName(key), held.IsBeingMoved()))
 	}
 
 	// The operator signs the job, so it must derive from one signed definition.

@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -155,22 +154,8 @@ func deleteData(ctx context.Context, a *client.App, project client.LocalProject,
 			a.Result.Add(client.KindVolume, name, "deleted")
 		}
 
-		awaitRemoval(ctx, s, names)
+		volumes.AwaitRemoval(ctx, s, names)
 		return nil
-	})
-}
-
-// awaitRemoval gives the cells a moment to drop volumes, because a new copy is refused while they are listed.
-func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
-	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
-	defer cancel()
-
-	_ = s.Await(ctx, func() (bool, error) { // the removal has been stored in any case
-		status, err := s.Status()
-		if err != nil {
-			return false, err
-		}
-		return !slices.ContainsFunc(names, func(name string) bool { return plan.FindVolume(status, name) != nil }), nil
 	})
 }
 

@@ -43,6 +43,8 @@ type fileFlags struct {
 	// awaitImport keeps workloads from starting on new volumes, until those have been imported.
 	awaitImport bool
 	imports     volumes.Import
+	// copiesProject is set by --data-from.
+	copiesProject bool
 	// selfContained keeps the configuration from reading this machine's files and variables.
 	selfContained bool
 	// build, if not nil, builds and pins the images of a Compose project once it is known to be valid.

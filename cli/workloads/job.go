@@ -343,6 +343,10 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(
 // createJob writes a job, and returns the filler of its new volumes.
 func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*volumes.Filler, error) {
 	all := []draft{d}
+	if err := f.files.refuseBesideDocker(ctx, s, f.project, all); err != nil {
+		return nil, err
+	}
+
 	if f.project != nil {
 		restore := redirectOutput(s.App, s.App.Errors)
 		err := f.build.buildNeeded(ctx, s.App, f.project, all)

@@ -145,6 +145,9 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 		return err
 	}
 
+	if err := f.files.refuseBesideDocker(ctx, s, f.project, all); err != nil {
+		return err
+	}
 	if err := f.build.buildNeeded(ctx, s.App, f.project, all); err != nil {
 		return err
 	}

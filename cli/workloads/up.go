@@ -21,6 +21,7 @@ type upFlags struct {
 	files fileFlags
 	build buildFlags
 	logs  logs.Follower
+	move  moveFlags
 
 	detach, noStart, recreate, recreateDependencies bool
 	waitSeconds                                     uint32
@@ -39,9 +40,14 @@ command deploys only those services and their dependencies.
 With -d, the command returns once the containers run. Without -d, it then prints their logs until they have all exited.
 Ctrl-C ends only the logs: the services keep running until "colloid down".
 
+If Docker has the project on this host, the command moves it, with its data and its images. It shows a plan and asks
+first; a script passes --from-docker. It then waits until the project is ready, and prints no logs. If a move is
+interrupted, repeat the command, or run "colloid moved abandon". --start-empty leaves Docker alone instead.
+
 Each change is a release, which "colloid rollback" can undo. "colloid help apply" explains releases, images and volumes.`,
-		Example: "  colloid up -d\n  colloid -f compose.yaml -f production.yaml up --wait --pull always",
-		Args:    cobra.ArbitraryArgs,
+		Example: "  colloid up -d\n  colloid -f compose.yaml -f production.yaml up --wait --pull always\n" +
+			"  colloid up --from-docker=shop --link-docker",
+		Args: cobra.ArbitraryArgs,
 		RunE: func(command *cobra.Command, services []string) error {
 			f.files.compose.Services = services
 			f.files.compose.Build = true
@@ -68,6 +74,7 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 	set.StringToIntVar(&f.files.scale, "scale", nil, "run `SERVICE=NUMBER` containers; may be repeated")
 	set.Uint32Var(&f.waitSeconds, "wait-timeout", 0, "like --timeout, in `SECONDS`")
 	set.Bool("quiet-pull", false, "do not list the layers of a download, which is the default")
+	f.move.register(command)
 	command.MarkFlagsMutuallyExclusive("build", "no-build")
 	command.MarkFlagsMutuallyExclusive("wait", "no-start")
 	command.MarkFlagsMutuallyExclusive("wait-timeout", "timeout")
@@ -94,6 +101,16 @@ func (f *upFlags) run(ctx context.Context, a *client.App) error {
 	if err := f.adjust(placed, all); err != nil {
 		return err
 	}
+
+	switch m, err := f.findMove(ctx, a, placed, all); {
+	case err != nil:
+		return err
+	case m != nil && !m.IsReleased():
+		return f.runMove(ctx, a, m, placed, all)
+	case m != nil && !f.DryRun && !f.noStart:
+		return f.finishMove(ctx, a, m, placed, all)
+	}
+
 	if err := f.build.buildNeeded(ctx, a, placed, all); err != nil {
 		return err
 	}

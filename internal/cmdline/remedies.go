@@ -1,5 +1,18 @@
 package cmdline
 
+// BeingHeld returns the message for a change to a project that a restore holds, or a move from Docker if isMove is set.
+func BeingHeld(project string, isMove bool) string {
+	if isMove {
+		return project + " is being moved from Docker\n  Wait for the move. If it was interrupted, " + MoveRemedy(project) + "."
+	}
+	return project + " is being restored\n  Wait for the restore. If it was interrupted, " + RestoreRemedy(project) + "."
+}
+
+// MoveRemedy names the commands that end an interrupted move from Docker.
+func MoveRemedy(project string) string {
+	return "repeat its command on the Docker host, or return to Docker there with `" + Format("colloid moved abandon %s", project) + "`"
+}
+
 // RestoreRemedy names the commands that end an interrupted restore.
 func RestoreRemedy(project string) string {
 	return "finish it with `" + Format("colloid restore %s --finish", project) + "`, or go back with `" +

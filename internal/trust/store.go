@@ -189,6 +189,11 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		}
 	}
 
+	// An admin who continues or abandons a move deletes the volumes of the held workloads.
+	if spec.IsBeingMoved() {
+		return fmt.Errorf("operator %s may not move a project from Docker", o.Name)
+	}
+
 	if from := spec.Restore.From; from != "" && !o.MayCopy(from) {
 		return fmt.Errorf("operator %s may not copy the data of %s\n"+
 			"  Add the operator again, with its other flags and as in `%s`.",

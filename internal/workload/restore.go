@@ -1,6 +1,9 @@
 package workload
 
-import "slices"
+import (
+	"crypto/sha256"
+	"slices"
+)
 
 // RestorePhase says what is known about the data of a workload that a restore holds.
 type RestorePhase uint8
@@ -36,6 +39,13 @@ type Restore struct {
 
 // IsBeingRestored reports whether a restore holds the workload.
 func (s *Spec) IsBeingRestored() bool { return s.Restore.Phase != RestoreNone }
+
+// MovePlan is the Restore.Plan of a move from Docker, which holds a project as a restore does. No release has that plan, because
+// only the host with Docker's data can continue the move.
+var MovePlan = sha256.Sum256([]byte("move from Docker"))
+
+// IsBeingMoved reports whether a move from Docker holds the workload. IsBeingRestored is then true too.
+func (s *Spec) IsBeingMoved() bool { return s.IsBeingRestored() && s.Restore.Plan == MovePlan }
 
 // Released returns a copy of the spec that no restore holds.
 func (s *Spec) Released() *Spec {

@@ -14,6 +14,10 @@ var (
 		"A scheduled job has missed a run.",
 		"List the job's runs with `colloid explain`. To stop runs that hang, give the job a `timeout`.")
 
+	AlarmMoveInterrupted = defineAlarm("move-interrupted",
+		"A move from Docker has failed or was interrupted. Colloid does not run the project, and Docker's containers may be stopped.",
+		"On the Docker host, repeat `colloid up`, or return to Docker with `colloid moved abandon PROJECT`.")
+
 	AlarmRestoreInterrupted = defineAlarm("restore-interrupted",
 		"A restore was interrupted, so its project stays stopped.",
 		"Finish the restore with `colloid restore PROJECT --finish`, or undo it with `--abort`.")

@@ -188,6 +188,8 @@ type WorkloadStatus struct {
 	Release uint32 `json:"release,omitempty"`
 	// Restoring is set while a restore of its project keeps it from running.
 	Restoring bool `json:"restoring,omitempty"`
+	// FromDocker is set besides Restoring if the data comes from Docker, in a move.
+	FromDocker bool `json:"from_docker,omitempty"`
 	// RouteProblem explains why visitors cannot reach a workload that is otherwise ok. It affects no decision.
 	RouteProblem string `json:"route_problem,omitempty"`
 	// HeldRequests is the number of its requests that wait for an instance, on all edges.

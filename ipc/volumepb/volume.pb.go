@@ -99,6 +99,7 @@ const (
 	// Adds a volume that does not exist. The sender lists the keys of its files, and the owner answers with those that it has cached;
 	// see CacheKey. An archive of the volume follows, as for IMPORT.
 	Operation_OPERATION_FILL       Operation = 44
+	Operation_OPERATION_UNFILL     Operation = 45 // deletes one volume of the group, so that FILL can add it again
 	Operation_OPERATION_DELETE     Operation = 60 // deletes a snapshot
 	Operation_OPERATION_CHECK      Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the reply
 	Operation_OPERATION_REPAIR     Operation = 62 // like CHECK, but stops the instances, takes a snapshot and repairs the volume
@@ -135,6 +136,7 @@ var (
 		11:  "OPERATION_DISCARD",
 		43:  "OPERATION_LIST",
 		44:  "OPERATION_FILL",
+		45:  "OPERATION_UNFILL",
 		60:  "OPERATION_DELETE",
 		61:  "OPERATION_CHECK",
 		62:  "OPERATION_REPAIR",
@@ -166,6 +168,7 @@ var (
 		"OPERATION_DISCARD":      11,
 		"OPERATION_LIST":         43,
 		"OPERATION_FILL":         44,
+		"OPERATION_UNFILL":       45,
 		"OPERATION_DELETE":       60,
 		"OPERATION_CHECK":        61,
 		"OPERATION_REPAIR":       62,
@@ -2146,7 +2149,7 @@ type Request struct {
 	Automatic   bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`      // SNAPSHOT: retain it like a scheduled one
 	Stop        bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
 	Synchronous bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"` // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
-	// FILL: its name; data holds a fingerprint of its source, which LIST returns. RESTORE: the only one to restore, if any.
+	// FILL, UNFILL: its name; for FILL, data holds a fingerprint of its source, which LIST returns. RESTORE: the only one to restore, if any.
 	Volume string `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`
 	Usage  bool   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
 	NoUndo bool   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR, RESTORE: do not save the present data
@@ -3327,7 +3330,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\x9e\x05\n" +
+	"\vROLE_DELETE\x10\x05*\xb4\x05\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -3344,6 +3347,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x11OPERATION_DISCARD\x10\v\x12\x12\n" +
 	"\x0eOPERATION_LIST\x10+\x12\x12\n" +
 	"\x0eOPERATION_FILL\x10,\x12\x14\n" +
+	"\x10OPERATION_UNFILL\x10-\x12\x14\n" +
 	"\x10OPERATION_DELETE\x10<\x12\x13\n" +
 	"\x0fOPERATION_CHECK\x10=\x12\x14\n" +
 	"\x10OPERATION_REPAIR\x10>\x12\x13\n" +

@@ -2,7 +2,6 @@ package workloads
 
 import (
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -64,7 +63,7 @@ func (o *Orchestrator) validateRestore(key string, spec *workload.Spec) error {
 	view := o.views.workloads[key]
 	if view != nil && view.restoring != nil {
 		if !isRestoreStep(view.values(), spec) || spec.RestoreID < view.restoreID {
-			return errRestoring(view.restoring.ProjectName(key))
+			return errHeld(view)
 		}
 		return nil
 	}
@@ -78,7 +77,7 @@ func (o *Orchestrator) validateRestore(key string, spec *workload.Spec) error {
 	for _, other := range o.views.restoringIn(project) {
 		isStep := spec.IsBeingRestored() || (view != nil && slices.ContainsFunc(view.values(), isStored))
 		if !isStep || spec.RestoreID < other.restoreID {
-			return errRestoring(project)
+			return errHeld(other)
 		}
 	}
 
@@ -99,9 +98,9 @@ func isRestoreStep(stored []*workload.Spec, next *workload.Spec) bool {
 	})
 }
 
-func errRestoring(project string) error {
-	return fmt.Errorf("%s is being restored\n"+
-		"  Wait for the restore. If it was interrupted, %s.", project, cmdline.RestoreRemedy(project))
+// errHeld returns the error for a write to the project of a held workload.
+func errHeld(view *workloadView) error {
+	return errors.New(cmdline.BeingHeld(view.restoring.ProjectName(view.key), view.restoring.IsBeingMoved()))
 }
 
 // attendCommand serves api.CodeAttendRestore.
@@ -127,7 +126,12 @@ func (r *reporter) restoreAlarm(view *workloadView, add func(api.Alarm)) {
 		idle = min(idle, r.host.Now().Sub(member.attended))
 	}
 
-	if idle >= unattendedAfter {
+	switch {
+	case idle < unattendedAfter:
+	case view.restoring.IsBeingMoved():
+		text := "the move of " + project + " from Docker is unfinished, and Docker's containers may be stopped"
+		add(api.AlarmMoveInterrupted.Critical(text, "To end the move, "+cmdline.MoveRemedy(project)+".").ForItem(project).Affecting(keys...))
+	default:
 		text := project + " stays stopped, because its restore was interrupted"
 		hint := "Finish the restore with `" + cmdline.Format("colloid restore %s --finish", project) + "`, or undo it with `" +
 			cmdline.Format("colloid restore %s --abort", project) + "`."

@@ -135,6 +135,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 
 	status.Stopped = view.wanted != nil && view.wanted.StoppedReplicas > 0
 	status.Restoring = view.restoring != nil
+	status.FromDocker = status.Restoring && view.restoring.IsBeingMoved()
 
 	r.describeRollout(&status, view)
 	r.factsOf(view).Summarize(&status)

@@ -16,7 +16,7 @@ var pollers = map[string]string{
 	"cli/instances/top.go":             "a display that refreshes",
 	"cli/workloads/events.go":          "a display that refreshes",
 	"cli/provision/machine.go":         "a host that is being installed or restarted",
-	"cli/restore/cluster.go":           "a heartbeat",
+	"cli/deploy/hold.go":               "a heartbeat",
 	"cli/security/audit.go":            "a file",
 	"cli/security/control_epoch.go":    "a member of the control plane",
 	"cli/volumes/transfer.go":          "repeats an interrupted download",

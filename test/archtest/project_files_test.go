@@ -18,6 +18,7 @@ var otherFiles = map[string]string{
 	"cli/filetree/":                "it is the one reader of a project's files",
 	"cli/host/":                    "the state and the settings of the local cell",
 	"cli/moved/":                   "the host's list and links, and Docker's settings",
+	"cli/move/":                    "Docker's settings, the kernel's table of sockets, and a lock",
 	"cli/movedcmd/":                "host policy",
 	"cli/security/":                "keys, rosters and journals that the operator names",
 	"cli/instances/copy":           "the arguments of cp",

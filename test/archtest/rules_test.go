@@ -93,6 +93,7 @@ var layers = [][]string{
 	// The CLI's libraries end here, and its commands begin.
 	{"cli/contexts", "cli/host", "cli/instances", "cli/movedcmd", "cli/network", "cli/volumecmd"},
 	{"cli/images"},
+	{"cli/move"},
 	{"cli/workloads", "cli/security"},
 	{"cli/backups", "cli/cluster", "cli/dockercmd"},
 	{"cli/restore"},

@@ -20,8 +20,8 @@ import (
 var hostImageScript string
 
 // HostImage returns the path of the disk image from which hosts start. The first call builds it in the user's cache
-// directory, which takes about a minute and needs apt's sources.
-func HostImage(ctx context.Context) (string, error) {
+// directory, which takes about a minute and needs apt's sources. packages are the Debian packages to add.
+func HostImage(ctx context.Context, packages ...string) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", err
@@ -43,13 +43,14 @@ func HostImage(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("lock %s: %w", directory, err)
 	}
 
-	digest := sha256.Sum256([]byte(hostImageScript))
+	added := strings.Join(packages, ",")
+	digest := sha256.Sum256([]byte(hostImageScript + added))
 	image := filepath.Join(directory, fmt.Sprintf("debian-%x.ext4", digest[:6]))
 	if _, err := os.Stat(image); err == nil {
 		return image, nil
 	}
 
-	build := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-euc", hostImageScript, "sh", image)
+	build := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-euc", hostImageScript, "sh", image, added)
 	return image, runQuietly("build the hosts' disk image", build)
 }
 

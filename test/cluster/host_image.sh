@@ -1,5 +1,5 @@
 # Builds the disk image $1, from which every test host starts: a minimal Debian with systemd and sshd. On Debian, it has this
-# machine's release and uses its apt sources. It runs in a mount namespace of its own.
+# machine's release and uses its apt sources. It runs in a mount namespace of its own. $2 lists further packages.
 image=$1 root=$1.root
 umask 022
 
@@ -26,7 +26,7 @@ mkdir -p "$root"
 mount -t tmpfs -o mode=755 tmpfs "$root"
 echo "$sources" | sed '/^$/d' | mmdebstrap --mode=root --variant=apt \
 	--aptopt='Acquire::Retries "3"' --aptopt="// $(apt-config dump --format '%n%f "%v";' Acquire::http Acquire::https)" \
-	--include=systemd,systemd-sysv,dbus,openssh-server,sudo,e2fsprogs,iproute2,procps,nftables,curl,restic \
+	--include=systemd,systemd-sysv,dbus,openssh-server,sudo,e2fsprogs,iproute2,procps,nftables,curl,restic${2:+,$2} \
 	"$release" "$root" ${sources:+-}
 rm -rf "$root"/usr/share/doc/* "$root"/usr/share/locale/* "$root"/usr/share/man/* "$root/etc/apt/apt.conf.d/99mmdebstrap"
 

@@ -25,6 +25,8 @@ type HostsOptions struct {
 	Hosts    int    // default 3
 	Binaries string // directory with the laptop's colloid
 	Layout   Layout // default: one LAN
+	// Packages are Debian packages that the hosts have besides the minimal system.
+	Packages []string
 	// Detached lets the hosts outlive the calling process. Otherwise they lose power when it exits.
 	Detached bool
 }

@@ -61,7 +61,7 @@ func Start(t testing.TB) *Engine {
 func Needs(t testing.TB) {
 	t.Helper()
 	testenv.Needs(t, testenv.Containers)
-	if _, err := os.Stat(daemonPath); err != nil || composePath() == "" {
+	if _, err := os.Stat(daemonPath); err != nil || ComposePath() == "" {
 		t.Skip("needs Docker and Compose v2: run .ci/install .ci/packages-soak")
 	}
 }
@@ -175,10 +175,10 @@ func (e *Engine) Load(t testing.TB, reference string, image v1.Image) {
 func (e *Engine) installClient(t testing.TB) {
 	plugins := filepath.Join(e.directory, "cli-plugins")
 	check(t, os.Mkdir(plugins, 0o755))
-	check(t, os.Symlink(composePath(), filepath.Join(plugins, "docker-compose")))
+	check(t, os.Symlink(ComposePath(), filepath.Join(plugins, "docker-compose")))
 
 	check(t, os.Mkdir(e.Bin, 0o755))
-	for _, program := range []string{clientPath, composePath()} {
+	for _, program := range []string{clientPath, ComposePath()} {
 		script := "#!/bin/sh\n" +
 			"export DOCKER_CONFIG=" + e.directory + " DOCKER_HOST=unix://" + e.directory + "/socket\n" +
 			"exec " + program + " \"$@\"\n"
@@ -186,8 +186,8 @@ func (e *Engine) installClient(t testing.TB) {
 	}
 }
 
-// composePath returns the Compose v2 binary of .ci/install or of the system, or "".
-func composePath() string {
+// ComposePath returns the Compose v2 binary of .ci/install or of the system, or "".
+func ComposePath() string {
 	cache, _ := os.UserCacheDir()
 	for _, directory := range []string{cache + "/colloid/conda/docker-compose=2/bin", "/usr/libexec/docker/cli-plugins"} {
 		path := filepath.Join(directory, "docker-compose")

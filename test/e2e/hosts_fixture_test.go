@@ -84,6 +84,11 @@ func startHosts(t *testing.T, count int) hostsFixture {
 
 func startHostsIn(t *testing.T, count int, layout cluster.Layout) hostsFixture {
 	t.Helper()
+	return startHostsWith(t, cluster.HostsOptions{Hosts: count, Layout: layout})
+}
+
+func startHostsWith(t *testing.T, options cluster.HostsOptions) hostsFixture {
+	t.Helper()
 	directory := needHosts(t)
 	binaries, err := programs()
 	if err != nil {
@@ -91,7 +96,8 @@ func startHostsIn(t *testing.T, count int, layout cluster.Layout) hostsFixture {
 	}
 
 	testenv.Admit(t, testenv.Heavy)
-	options := cluster.HostsOptions{Name: "colloid-e2e", Hosts: count, Layout: layout, Binaries: binaries}
+	options.Name = "colloid-e2e"
+	options.Binaries = binaries
 	hosts, err := cluster.StartHosts(t.Context(), options)
 	if err != nil {
 		t.Fatal(err)

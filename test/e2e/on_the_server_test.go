@@ -71,7 +71,6 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(server, f.on(second, "colloid -p shop stop 2>&1 | "+fillIn))
 	says(second, "colloid -p shop restart; ! colloid -p blog stop", "shop-db restarting", "not authorized")
 
-	says(server, "colloid delete -p shop; "+documentedBlock(t, "../../docs/guides/from-docker.md", "   colloid volumes export shop-data-0")+
-		"cat data/index.html", "current")
+	says(server, "colloid delete -p shop; colloid volumes export shop-data-0 - | tar -xO shop-data/index.html", "current")
 	says(server, `dpkg --purge colloid >said; grep -m1 'export.*shop-data-0' said | sh; debugfs -R 'cat shop-data/index.html' shop-data-0.img`, "current")
 }

@@ -3,6 +3,26 @@ package main
 // mutants lists the bugs by area. A good one compiles, looks like a plausible mistake and breaks a promise to users.
 // Keep its old text short, and name only the tests that catch it, because each costs a build and a run.
 var mutants = []mutant{
+	// A move from Docker loses data, or takes another project's.
+	{
+		name:  "move-reads-any-volume",
+		file:  "cli/move/sources.go",
+		edits: []edit{{"from.isMissing || hasLabel ||", "from.isMissing || hasLabel || from.volume != \"\" ||"}},
+		suite: suite{"cli/move", "TestRefusals"},
+	},
+	{
+		name:  "move-ignores-a-container-that-has-come-and-gone",
+		file:  "cli/move/move.go",
+		edits: []edit{{"len(names) > 0 {\n\t\treturn startedError", "len(names) > 1 {\n\t\treturn startedError"}},
+		suite: suite{"cli/workloads/commandtest", "TestFailedMoveRestartsDockerAndKeepsItsHold"},
+	},
+	{
+		name:  "move-copies-again-after-a-partial-release",
+		file:  "cli/move/find.go",
+		edits: []edit{{"return p.any(isRunnable)", "return false"}},
+		suite: suite{"cli/workloads/commandtest", "TestMoveNeverTurnsBackAfterItsFirstRelease"},
+	},
+
 	// One project harms another.
 	{
 		name:  "neighbour-restore-skips-incomplete-backups",

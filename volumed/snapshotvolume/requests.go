@@ -78,6 +78,15 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 		return g.importArchive(ctx, conn, q)
 	case volumepb.Operation_OPERATION_FILL:
 		return g.fill(ctx, conn, q)
+	case volumepb.Operation_OPERATION_UNFILL:
+		return g.do(ctx, func(_ context.Context, w *worker) error {
+			if !w.opened {
+				return volume.ErrNotOwner
+			}
+
+			w.users.update(func() { w.users.pristine = false })
+			return archive.RemoveVolume(g.host, w.replica, q, g.live())
+		})
 	case volumepb.Operation_OPERATION_SCRUB:
 		if err := g.replica.Verify(ctx); err != nil {
 			return err

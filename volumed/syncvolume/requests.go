@@ -85,6 +85,10 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 		return g.importArchive(ctx, conn, q)
 	case volumepb.Operation_OPERATION_FILL:
 		return g.fill(ctx, conn, q)
+	case volumepb.Operation_OPERATION_UNFILL:
+		return g.driver.withMount(ctx, g.name, stopWorkloads, func(root string) error {
+			return archive.RemoveVolume(g.host, g.replica, q, root)
+		})
 	case volumepb.Operation_OPERATION_REPAIR:
 		return g.repair(ctx, q, result)
 	}

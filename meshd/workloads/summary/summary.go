@@ -126,11 +126,16 @@ func isRestarted(w *api.WorkloadStatus) bool {
 func (f *Facts) progress(w *api.WorkloadStatus, servesOld bool) (state api.WorkloadState, reason string) {
 	ended, _, hasEnded := endedState(w)
 	isReady := w.Ready >= w.Replicas
+	hold := "its project is being restored"
+	if w.FromDocker {
+		hold = "its project is being moved from Docker"
+	}
+
 	switch {
 	case w.Restoring && f.Unsatisfied+f.Waiting != "":
-		return api.WorkloadWaiting, "its project is being restored: " + cmp.Or(f.Unsatisfied, f.Waiting)
+		return api.WorkloadWaiting, hold + ": " + cmp.Or(f.Unsatisfied, f.Waiting)
 	case w.Restoring:
-		return api.WorkloadWaiting, "its project is being restored"
+		return api.WorkloadWaiting, hold
 	case !isReady && f.Waiting != "":
 		return api.WorkloadWaiting, f.Waiting
 	case f.NextRun != 0 && !w.Stopped && f.Finished >= w.Replicas:

@@ -1,0 +1,112 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"colloid.net/test/cluster"
+	"colloid.net/test/dockerd"
+)
+
+// dockerPackages are Debian's packages of the Docker engine.
+var dockerPackages = []string{"docker.io", "iptables"}
+
+// dockerHost is a host with systemd, a running Docker engine and Compose v2. Its user admin has sudo, and is not in the group
+// docker. Docker keeps its data in dockerDataRoot.
+type dockerHost struct {
+	hostsFixture
+	*cluster.Host
+}
+
+// dockerDataRoot is not Docker's default.
+const dockerDataRoot = "/srv/docker"
+
+// needDockerHost is like needHosts.
+func needDockerHost(t *testing.T) {
+	t.Helper()
+	needHosts(t)
+	if dockerd.ComposePath() == "" {
+		t.Skip("needs Compose v2: run .ci/install .ci/packages-soak")
+	}
+	if _, err := cluster.HostImage(t.Context(), dockerPackages...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// startDockerHost boots a host, and installs Colloid's package there. The host is not yet a cluster; see initCluster.
+func startDockerHost(t *testing.T) dockerHost {
+	t.Helper()
+	f := startHostsWith(t, cluster.HostsOptions{Hosts: 1, Packages: dockerPackages})
+	h := dockerHost{f, f.host(1)}
+
+	const plugin = "/usr/libexec/docker/cli-plugins/docker-compose"
+	f.shell("ssh root@host1 'install -D /dev/stdin " + plugin + "' <" + dockerd.ComposePath())
+	f.shell("tar -chf - v1 | ssh root@host1 'tar -C /opt -xf -'")
+	h.asRoot(`echo '{"data-root": "` + dockerDataRoot + `"}' >/etc/docker/daemon.json
+		systemctl restart docker; rm -r /var/lib/docker
+		sh /opt/v1/install.sh /opt/v1`)
+	return h
+}
+
+// initCluster makes the host a cluster whose only operator is admin.
+func (h dockerHost) initCluster() {
+	h.t.Helper()
+	h.asAdmin("colloid init localhost")
+}
+
+// loadImage gives Docker an image under a name.
+func (h dockerHost) loadImage(reference string, image v1.Image) {
+	h.t.Helper()
+	tag, err := name.NewTag(reference)
+	h.check(err)
+	h.check(tarball.WriteToFile(h.laptop.path("image.tar"), tag, image))
+	h.shell("ssh root@host1 docker load <image.tar")
+}
+
+// writeFile creates a file and its directories as admin. A relative path begins in that user's home.
+func (h dockerHost) writeFile(path, content string) {
+	h.t.Helper()
+	h.write("upload", content)
+	h.shell("ssh admin@host1 'install -D -m 644 /dev/stdin " + path + "' <upload")
+}
+
+// asRoot runs a script that must succeed and print each text. It returns the output and the errors.
+func (h dockerHost) asRoot(script string, texts ...string) string {
+	h.t.Helper()
+	return h.expectAs("root", 0, script, texts...)
+}
+
+// asAdmin is like asRoot for the user admin, in a new login without a terminal.
+func (h dockerHost) asAdmin(script string, texts ...string) string {
+	h.t.Helper()
+	return h.expectAs("admin", 0, script, texts...)
+}
+
+// expectAs runs a script as a user, and checks its exit status and that it prints each text.
+func (h dockerHost) expectAs(user string, exit int, script string, texts ...string) string {
+	h.t.Helper()
+	return h.expect(exit, loginAs(user, script), texts...)
+}
+
+// loginAs returns the command with which the laptop runs a script on the host.
+func loginAs(user, script string) string {
+	return "ssh -n " + user + "@host1 'exec 2>&1; set -e\n" + strings.ReplaceAll(script, "'", `'\''`) + "'"
+}
+
+// awaitText repeats a script as root until it succeeds and prints a text.
+func (h dockerHost) awaitText(script, text string) {
+	h.t.Helper()
+	h.wait(script+" to print "+text, func(ctx context.Context) error {
+		output, err := h.Run(ctx, script)
+		if err == nil && !strings.Contains(output, text) {
+			return errors.New(output)
+		}
+		return err
+	})
+}
