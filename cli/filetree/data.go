@@ -16,7 +16,7 @@ import (
 // Data is a directory that fills a volume. Unlike a mounted directory it may be large, so its files are read one by one.
 //
 // A container may be writing to the directory, so every file is reached through one descriptor, and never by its full name.
-// The garbage collector closes that descriptor.
+// The garbage collector closes that descriptor. Data is not safe for concurrent use.
 type Data struct {
 	// Root is the directory or the single file, without links.
 	Root string
@@ -25,6 +25,16 @@ type Data struct {
 	top       string      // the name of Root in directory: "." unless it is a single file
 	admitted  fs.FileInfo // of Root
 	omitted   fs.FileInfo // the checkout's .git, which is never a part of a directory that contains it; may be nil
+
+	// parent is the directory of the last entry that was used, because the next one is usually in it too. It may be nil.
+	parent *openDirectory
+}
+
+// openDirectory is a directory of Data, in the two forms that different calls need.
+type openDirectory struct {
+	name string
+	root *os.Root
+	file *os.File
 }
 
 // ErrChanged means that the files of Data are in use.
@@ -115,6 +125,10 @@ func (d *Data) List() ([]Entry, error) { return d.list(func(error) bool { return
 func (d *Data) ListLive() ([]Entry, error) { return d.list(IsGone) }
 
 func (d *Data) list(ignores func(error) bool) (entries []Entry, err error) {
+	// A directory may have been replaced since the last list.
+	d.closeParent()
+	defer d.closeParent()
+
 	firstNames := map[inode]string{}
 	err = d.walk(".", ignores, func(e Entry) error {
 		fullName := filepath.Join(d.Root, e.Name)
@@ -137,7 +151,12 @@ func (d *Data) list(ignores func(error) bool) (entries []Entry, err error) {
 // walk visits an entry and all below it. Unlike fs.WalkDir, it accepts names that are not UTF-8.
 func (d *Data) walk(name string, ignores func(error) bool, visit func(Entry) error) (err error) {
 	e := Entry{Name: name}
-	e.Info, err = d.directory.Lstat(d.pathOf(e))
+	parent, base, err := d.parentOf(e)
+	if err != nil {
+		return err
+	}
+
+	e.Info, err = parent.root.Lstat(base)
 	switch {
 	case err != nil:
 		return err
@@ -146,7 +165,7 @@ func (d *Data) walk(name string, ignores func(error) bool, visit func(Entry) err
 	case name != "." && e.Info.IsDir() && os.SameFile(e.Info, d.omitted), e.Info.Mode().Type() == fs.ModeSocket:
 		return nil
 	case e.Info.Mode().Type() == fs.ModeSymlink:
-		e.Link, err = d.directory.Readlink(d.pathOf(e))
+		e.Link, err = parent.root.Readlink(base)
 		if err != nil {
 			return err
 		}
@@ -183,12 +202,47 @@ func (d *Data) namesIn(e Entry) ([]string, error) {
 // pathOf returns the name of an entry in d.directory.
 func (d *Data) pathOf(e Entry) string { return filepath.Join(d.top, filepath.FromSlash(e.Name)) }
 
+// parentOf returns the directory of an entry, which stays open until the next call, and the entry's name in it.
+func (d *Data) parentOf(e Entry) (parent *openDirectory, base string, err error) {
+	name, base := filepath.Split(d.pathOf(e))
+	if d.parent != nil && d.parent.name == name {
+		return d.parent, base, nil
+	}
+	d.closeParent()
+
+	root, err := d.directory.OpenRoot(name + ".") // the dot keeps a pipe from being opened
+	if err != nil {
+		return nil, "", err
+	}
+	file, err := root.OpenFile(".", openFlags, 0)
+	if err != nil {
+		root.Close()
+		return nil, "", err
+	}
+
+	d.parent = &openDirectory{name, root, file}
+	return d.parent, base, nil
+}
+
+func (d *Data) closeParent() {
+	if d.parent != nil {
+		d.parent.root.Close()
+		d.parent.file.Close()
+		d.parent = nil
+	}
+}
+
 // openFlags do not wait for a pipe that has taken the place of a file.
 const openFlags = os.O_RDONLY | syscall.O_NONBLOCK
 
 // Open opens a regular file or a directory that List has returned. It returns ErrChanged if another file has its name now.
 func (d *Data) Open(e Entry) (*os.File, error) {
-	file, err := d.directory.OpenFile(d.pathOf(e), openFlags, 0)
+	parent, base, err := d.parentOf(e)
+	if err != nil {
+		return nil, err
+	}
+
+	file, err := parent.root.OpenFile(base, openFlags, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -204,11 +258,9 @@ func (d *Data) Open(e Entry) (*os.File, error) {
 
 // Attributes returns the extended attributes of an entry by name, including its ACLs. Outside Linux, it returns none.
 func (d *Data) Attributes(e Entry) (map[string]string, error) {
-	parent, err := d.directory.OpenFile(filepath.Dir(d.pathOf(e)), openFlags, 0)
+	parent, base, err := d.parentOf(e)
 	if err != nil {
 		return nil, err
 	}
-	defer parent.Close()
-
-	return attributesOf(parent, filepath.Base(d.pathOf(e)))
+	return attributesOf(parent.file, base)
 }

@@ -154,6 +154,14 @@ func (c *Conn) Wait(each func(*Reply) error) (*Reply, error) {
 // Download is like Call for a request whose intermediate replies have only data. It passes that data to each without
 // copying it, so each must not keep it.
 func (c *Conn) Download(request *Request, each func(data []byte) error) error {
+	if err := c.Send(request); err != nil {
+		return err
+	}
+	return c.ReceiveData(each)
+}
+
+// ReceiveData is like Download, but sends no request.
+func (c *Conn) ReceiveData(each func(data []byte) error) (err error) {
 	var last Reply
 	decode := func(raw []byte) error {
 		if data, ok := onlyData(raw); ok {
@@ -162,7 +170,6 @@ func (c *Conn) Download(request *Request, each func(data []byte) error) error {
 		return proto.Unmarshal(raw, &last)
 	}
 
-	err := c.Send(request)
 	for err == nil && !last.Done && last.Error == "" {
 		err = readDelimited(c.r, MessageMax, decode)
 	}

@@ -31,8 +31,8 @@ func Receive(conn *volumepb.Conn, tree string, reserve int64) (note string, err 
 func upload(conn *volumepb.Conn) io.ReadCloser {
 	data, feed := io.Pipe()
 	go func() {
-		_, err := conn.Wait(func(piece *volumepb.Reply) error {
-			_, err := feed.Write(piece.Data)
+		err := conn.ReceiveData(func(data []byte) error {
+			_, err := feed.Write(data)
 			return err
 		})
 		feed.CloseWithError(err)

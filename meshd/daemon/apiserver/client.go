@@ -20,6 +20,8 @@ const inputBuffer = 4 << 10
 
 // client is one connection.
 type client struct {
+	streamData []byte // the reader's buffer, without which an upload makes more garbage than it sends
+
 	server     *Server
 	connection *net.UnixConn
 	raw        syscall.RawConn
@@ -130,7 +132,13 @@ func (c *client) next() (code byte, payload []byte, err error) {
 		}
 	}
 
-	return api.ReadFrame(c.input, limit, nil)
+	if api.Code(first[0]) != api.CodeStreamData {
+		return api.ReadFrame(c.input, limit, nil)
+	}
+
+	// The next request is read only once a stream has taken this data.
+	code, c.streamData, err = api.ReadFrame(c.input, limit, c.streamData)
+	return code, c.streamData, err
 }
 
 // requestBuffered reports whether a whole request has been read from the connection.
