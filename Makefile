@@ -117,7 +117,7 @@ test-docker: ## compare Compose projects on Docker and on Colloid; REWRITE=1 rec
 	@$(INSTALL_ALL)
 	COLLOID_TIER=soak $(GO) test -count=1 -timeout 30m ./test/differential $(if $(REWRITE),-rewrite)
 	COLLOID_TIER=soak $(GO) test -count=1 -timeout 0 ./test/dockerd ./test/e2e \
-		-run '^Test(EngineRunsAContainer|SameAsDocker|CommandTimesBesideDocker|MigrationGuide|BuiltProjectOutlives.*|ImagePushedFromDocker.*)$$'
+		-run '^Test(EngineRunsAContainer|SameAsDocker|ProceduresAfterAMove|CommandTimesBesideDocker|MigrationGuide|BuiltProjectOutlives.*|ImagePushedFromDocker.*)$$'
 
 .PHONY: test-apps
 test-apps: ## use real applications while they are updated, drained, rebooted and lose power; APP=gitea selects one

@@ -6,7 +6,9 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"go.yaml.in/yaml/v4"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/e2e/debimage"
@@ -46,6 +49,8 @@ type Side struct {
 	Environment []string
 	// InNetwork calls a function in the network namespace of the host.
 	InNetwork func(func() error) error
+	// Login, if set, returns the command that runs a line of shell on the host. The scripts then run there, below /srv.
+	Login func(ctx context.Context, line string) *exec.Cmd
 }
 
 const scriptTimeout = 20 * time.Minute
@@ -56,12 +61,8 @@ func (s Side) Run(t testing.TB, project string) (cases, messages string) {
 	ctx, cancel := context.WithTimeout(t.Context(), scriptTimeout)
 	defer cancel()
 
-	const script = `. "$1"; . "$2"; down || true`
-	command := exec.CommandContext(ctx, "bash", "-c", script, "bash", dataPath(t, "lib.bash"), dataPath(t, project+".sh"))
-	command.Dir = filepath.Join(t.TempDir(), project)
-	command.Env = s.Environment
+	command := s.command(ctx, t, project)
 	command.WaitDelay = time.Second
-	check(t, os.Mkdir(command.Dir, 0o755))
 
 	var output, errors bytes.Buffer
 	command.Stdout = &output
@@ -78,6 +79,37 @@ func (s Side) Run(t testing.TB, project string) (cases, messages string) {
 	}
 
 	return output.String(), errors.String()
+}
+
+// command prepares a run of a project's script, in an empty directory with the project's name.
+func (s Side) command(ctx context.Context, t testing.TB, project string) *exec.Cmd {
+	files := slices.Compact([]string{"lib.bash", path.Join(path.Dir(project), "lib.bash"), project + ".sh"})
+	const ending = "down || true"
+
+	if s.Login == nil {
+		var script string
+		for _, file := range files {
+			script += cmdline.Format(". %s; ", dataPath(t, file))
+		}
+
+		command := exec.CommandContext(ctx, "bash", "-c", script+ending)
+		command.Dir = filepath.Join(t.TempDir(), path.Base(project))
+		command.Env = s.Environment
+		check(t, os.Mkdir(command.Dir, 0o755))
+		return command
+	}
+
+	var script []byte
+	for _, file := range files {
+		text, err := os.ReadFile(dataPath(t, file))
+		check(t, err)
+		script = append(script, text...)
+	}
+
+	directory := "/srv/" + path.Base(project)
+	command := s.Login(ctx, cmdline.Format("mkdir %s && cd %[1]s && cat >%[1]s.sh && env %s bash %[1]s.sh </dev/null", directory, s.Environment))
+	command.Stdin = bytes.NewReader(append(script, ending...))
+	return command
 }
 
 // Compare runs a project on Colloid, and reports each case that is neither as recorded nor a listed difference.
@@ -110,12 +142,18 @@ func (s Side) Compare(t testing.TB, project string) {
 }
 
 // Projects returns the names of the projects.
-func Projects(t testing.TB) (names []string) {
-	scripts, err := filepath.Glob(dataPath(t, "*.sh"))
+func Projects(t testing.TB) []string { return projectsIn(t, ".") }
+
+// MovedProjects returns the names of the projects that begin under Docker, and then go on calling docker. Their side needs MOVE
+// in its environment, and the StoreImages in its registry.
+func MovedProjects(t testing.TB) []string { return projectsIn(t, "moved") }
+
+func projectsIn(t testing.TB, directory string) (names []string) {
+	scripts, err := filepath.Glob(dataPath(t, directory+"/*.sh"))
 	check(t, err)
 
 	for _, script := range scripts {
-		names = append(names, strings.TrimSuffix(filepath.Base(script), ".sh"))
+		names = append(names, path.Join(directory, strings.TrimSuffix(filepath.Base(script), ".sh")))
 	}
 
 	return names
@@ -175,6 +213,30 @@ func Images(t testing.TB) map[string]v1.Image {
 		"linked-etc": debimage.Image(t, v1.Config{Cmd: sleep}, linkedEtc),
 		"entry":      debimage.Image(t, v1.Config{Entrypoint: []string{"printf", `[%s]\n`, "entry"}, Cmd: []string{"cmd"}}, layer),
 	}
+}
+
+// storeScript is the program of the MovedProjects.
+const storeScript = `#!/bin/sh
+case $1 in
+add) shift; echo "$*" >>/owned/rows ;;
+dump) cat /owned/rows ;;
+load) cat >/owned/rows ;;
+version) cat /version ;;
+esac
+`
+
+// StoreImages returns the two versions of the image of the MovedProjects, by name.
+func StoreImages(t testing.TB) map[string]v1.Image {
+	images := map[string]v1.Image{}
+	for _, version := range []string{"1", "2"} {
+		layer := imagetest.TarWith(t, map[string]string{"bin/store": storeScript, "version": "v" + version + "\n"},
+			tar.Header{Name: "bin/store", Mode: 0o755},
+			tar.Header{Name: "version"},
+			tar.Header{Name: "owned/", Typeflag: tar.TypeDir, Uid: 1000},
+		)
+		images["store:"+version] = debimage.Image(t, v1.Config{Cmd: []string{"sleep", "1000"}}, layer)
+	}
+	return images
 }
 
 func parseCases(output string) map[string]string {

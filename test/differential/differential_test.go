@@ -29,15 +29,19 @@ func TestRecordingsMatchDocker(t *testing.T) {
 		engine.Run(t, "pull", registry.Host+"/"+name)
 	}
 
+	for name, image := range StoreImages(t) {
+		registry.Push(t, name, image)
+	}
+
 	docker := Side{
 		Environment: []string{
 			"COMPOSE=docker-compose", "IMAGES=" + registry.Host + "/", "HOST_PATHS=" + hostPaths,
-			"HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin",
+			"MOVE=true", "HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin",
 		},
 		InNetwork: engine.InNetwork,
 	}
 
-	for _, project := range Projects(t) {
+	for _, project := range append(Projects(t), MovedProjects(t)...) {
 		t.Run(project, func(t *testing.T) {
 			t.Parallel()
 			output, messages := docker.Run(t, project)
@@ -85,7 +89,7 @@ var sections = []struct {
 
 func TestReferenceIsCurrent(t *testing.T) {
 	cases := map[string]string{}
-	for _, project := range Projects(t) {
+	for _, project := range append(Projects(t), MovedProjects(t)...) {
 		for name, value := range recorded(t, project) {
 			if _, isTaken := cases[name]; isTaken {
 				t.Errorf("two cases are named %q", name)

@@ -308,3 +308,24 @@ ps -q changes with the container:
   result: intended
   colloid: "no"
   text: "It prints the replica's name, which stays. `ps -o json` has the `digest` of the container's version"
+
+analytics, restore:
+  result: refused
+  colloid: exit 2 analytics
+  text: discards a service's containers
+cloud, backup:
+  result: refused
+  colloid: exit 2
+  text: For a command with the volumes and networks of that container
+monitor, backup:
+  result: refused
+  colloid: exit 2
+  text: &oldVolume Docker's copy is as old as the move
+monitor, restore:
+  result: refused
+  colloid: exit 2 monitor v2 before after
+  text: *oldVolume
+photos, restore:
+  result: refused
+  colloid: exit 2 database server v2 before after lost
+  text: has moved to Colloid, and its volumes exist twice
