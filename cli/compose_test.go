@@ -118,19 +118,23 @@ func TestCommandsWithoutNamesActOnTheProject(t *testing.T) {
 func TestDownDeletesOnlyTheDataThatComposeWould(t *testing.T) {
 	testenv.Full(t)
 	h := newHabits(t, `volumes: ["data:/data", "shared:/shared"]`)
-	h.expect("down -v --yes", exit.Usage, "may keep: shared")
+	h.expect("down -v --yes", exit.Usage, "To keep shared,", "delete -p shop --volumes --only shop-data`")
+	h.expect("delete -p shop --volumes --only data", exit.Usage, "no volume data", "shared, shop-data")
+	h.expect("delete -p shop --only shop-data", exit.Usage, "--only needs --volumes")
 
 	// The data stays in the cluster when the file no longer mounts it.
 	h.writeProject(`volumes: ["data:/data"]`)
 	h.expect("up -d --force", exit.OK)
-	h.expect("down -v --yes", exit.Usage, "may keep: shared")
+	h.expect("down -v --yes", exit.Usage, "To keep shared,")
 
 	h = newHabits(t, `profiles: [tools], volumes: ["data:/data"]`)
 	h.expect("--profile tools up -d", exit.OK)
-	h.expect("down -v --yes", exit.Usage, "may keep: shop-data")
+	h.expect("down -v --yes", exit.OK, "the data of shop-data is kept")
 
 	h = newHabits(t, `volumes: ["./files:/files"]`)
-	h.expect("down -v --yes", exit.Usage, "may keep: shop-files")
+	if text := h.expect("down -v", exit.OK, "shop-db deleted", "the data of shop-files is kept"); strings.Contains(text, "removed") {
+		t.Errorf("a bind mount was deleted:\n%s", text)
+	}
 
 	h = newHabits(t, `volumes: ["data:/data", /anonymous]`)
 	h.expect("down -v", exit.Usage, "shop-data-0", "--yes")

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/verify"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
 )
 
 // Find returns the volume that an operator's name for it means, which may be that of a workload or a Compose service.
@@ -69,4 +70,37 @@ func Remove(ctx context.Context, s *client.Session, name string) error {
 		return err
 	}
 	return c.request(api.VolumeRequest{Remove: true})
+}
+
+// RemoveMembers deletes some volumes of a group whose workloads have been deleted. The group's snapshots keep their files.
+func RemoveMembers(ctx context.Context, s *client.Session, group string, members []string) error {
+	c := &Client{ctx: ctx, app: s.App, session: s, timeout: client.DefaultTimeout}
+	if err := c.find(group); err != nil {
+		return err
+	}
+
+	release, err := c.borrow()
+	if err != nil {
+		return err
+	}
+	defer release()
+
+	if err := c.authorize(c.Owner); err != nil {
+		return err
+	}
+	for _, name := range members {
+		if _, err := c.call(c.Owner, "deleting "+name, &volumepb.Request{Operation: volumepb.Operation_OPERATION_UNFILL, Volume: name}); err != nil {
+			return err
+		}
+	}
+	if c.isSynchronous() {
+		return nil
+	}
+
+	// Otherwise a failover would bring the files back.
+	reply, err := c.call(c.Owner, "snapshotting", &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true})
+	if err == nil {
+		_, err = c.awaitCommit(reply)
+	}
+	return err
 }

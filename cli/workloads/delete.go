@@ -1,10 +1,12 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -22,6 +24,7 @@ import (
 func DeleteCommand(a *client.App) *cobra.Command {
 	var files fileFlags
 	var force, withVolumes, yes bool
+	var only []string
 	command := &cobra.Command{
 		Use:   "delete NAME... | -f FILE | -p PROJECT",
 		Short: "Delete workloads",
@@ -29,7 +32,9 @@ func DeleteCommand(a *client.App) *cobra.Command {
 command line must exist. Missing workloads in a file are ignored. A Compose file, or -p alone, selects a
 whole project, and each service then stops before its dependencies.
 
-Volumes are kept. With --volumes, the project's volumes are deleted with all their snapshots, which cannot be undone.`,
+Volumes are kept. With --volumes, the project's volumes are deleted with all their snapshots, which cannot be undone.
+With --only, just the named volumes of the project's file are deleted. If one is in a group with other data, the group's
+snapshots stay.`,
 		Example:           "  colloid delete web\n  colloid delete -f web.colloid\n  colloid delete -p staging --volumes",
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, keys []string) error {
@@ -38,8 +43,11 @@ Volumes are kept. With --volumes, the project's volumes are deleted with all the
 				return err
 			}
 
+			if command.Flags().Changed("only") && (!withVolumes || len(only) == 0) {
+				return exit.Errorf(exit.Usage, "--only needs --volumes, and the name of a volume")
+			}
 			if project.Name != "" && withVolumes {
-				return deleteWithVolumes(command.Context(), a, project, force, yes)
+				return deleteWithVolumes(command.Context(), a, project, only, force, yes)
 			}
 			if project.Name != "" {
 				return deleteProject(command.Context(), a, project, plan.Goal{Force: force})
@@ -68,6 +76,7 @@ Volumes are kept. With --volumes, the project's volumes are deleted with all the
 	files.register(command)
 	command.Flags().BoolVar(&force, "force", false, "delete a workload even if it is in conflict or is being restored")
 	command.Flags().BoolVar(&withVolumes, "volumes", false, "also delete the project's volumes")
+	command.Flags().StringSliceVar(&only, "only", nil, "with --volumes, keep all data but that of these `VOLUMES`, separated by commas")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation on a terminal")
 	return command
 }
@@ -92,53 +101,108 @@ func (f *fileFlags) projectToDelete(a *client.App, arguments []string) (none cli
 }
 
 // deleteWithVolumes deletes a project and the volumes that no other uses. Its releases outlive it for some minutes, so a
-// repeated command still finds those volumes.
-func deleteWithVolumes(ctx context.Context, a *client.App, project client.LocalProject, force, yes bool) error {
-	toDelete, err := findVolumesToDelete(a, project)
+// repeated command still finds those volumes. If only is not empty, it has the members to delete.
+func deleteWithVolumes(ctx context.Context, a *client.App, project client.LocalProject, only []string, force, yes bool) error {
+	groups, err := findGroups(a, project)
 	if err != nil {
 		return err
 	}
 
-	if len(toDelete.names) > 0 && !yes && a.IsInteractive() {
+	all := groups.members()
+	for _, name := range only {
+		if !slices.Contains(all, name) {
+			return exit.Errorf(exit.Usage, "nothing was changed, because %s has no volume %s of its own\n  Its volumes are: %s.",
+				project.Name, name, cmp.Or(strings.Join(all, ", "), "none"))
+		}
+	}
+
+	toDelete := groups.choose(func(member string) bool { return len(only) == 0 || slices.Contains(only, member) })
+	if err := checkMayRemove(a, toDelete); err != nil {
+		return err
+	}
+
+	if !toDelete.isEmpty() && !yes && a.IsInteractive() {
 		a.Talk("%s", toDelete.warning(project.Name))
 		if err := a.Confirm(); err != nil {
 			return err
 		}
 	}
-	return deleteData(ctx, a, project, toDelete.names, force)
+	return deleteData(ctx, a, project, toDelete, force)
 }
 
-// volumesToDelete are the volumes that are deleted with a project.
-type volumesToDelete struct {
-	names   []string // as the cluster lists them
-	members []string // the volumes of the project's file, now or in an earlier release, whose data they contain
-}
+// volumeGroups has the members of some groups, by the name under which the cluster lists each group. A member is a volume of the
+// project's file, now or in an earlier release.
+type volumeGroups map[string][]string
 
-func findVolumesToDelete(a *client.App, project client.LocalProject) (toDelete volumesToDelete, err error) {
+func findGroups(a *client.App, project client.LocalProject) (groups volumeGroups, err error) {
 	err = a.With(func(s *client.Session) error {
-		toDelete, err = client.Agree(s, "the volumes of "+project.Name, func(host *client.Session) (volumesToDelete, error) {
+		groups, err = client.Agree(s, "the volumes of "+project.Name, func(host *client.Session) (volumeGroups, error) {
 			return exclusiveVolumes(host, project)
 		})
-		if err != nil {
-			return err
-		}
-		return checkMayRemove(s, toDelete.names)
+		return err
 	})
-	return toDelete, err
+	return groups, err
 }
 
-func (d volumesToDelete) warning(project string) string {
-	if len(d.names) == 0 {
-		return "This deletes " + project + ", which has no volumes that only it uses."
+func (g volumeGroups) names() []string { return slices.Sorted(maps.Keys(g)) }
+
+func (g volumeGroups) members() []string {
+	members := slices.Concat(slices.Collect(maps.Values(g))...)
+	slices.Sort(members)
+	return slices.Compact(members)
+}
+
+// volumesToDelete divides the groups of a project by what becomes of them.
+type volumesToDelete struct {
+	whole volumeGroups
+	mixed volumeGroups // only the members to delete, of the groups that also have others
+	kept  volumeGroups // the other members, of all groups
+}
+
+func (g volumeGroups) choose(isDeleted func(member string) bool) volumesToDelete {
+	d := volumesToDelete{volumeGroups{}, volumeGroups{}, volumeGroups{}}
+	for name, members := range g {
+		kept := slices.DeleteFunc(slices.Clone(members), isDeleted)
+		if len(kept) == 0 {
+			d.whole[name] = members
+			continue
+		}
+
+		d.kept[name] = kept
+		if len(kept) < len(members) {
+			d.mixed[name] = slices.DeleteFunc(slices.Clone(members), func(member string) bool { return !isDeleted(member) })
+		}
 	}
-	return fmt.Sprintf("This deletes %s, and all data and snapshots of %s. It cannot be undone.", project, strings.Join(d.names, ", "))
+	return d
+}
+
+func (d volumesToDelete) isEmpty() bool { return len(d.whole)+len(d.mixed) == 0 }
+
+func (d volumesToDelete) warning(project string) string {
+	var parts []string
+	if len(d.whole) > 0 {
+		parts = append(parts, "all data and snapshots of "+strings.Join(d.whole.names(), ", "))
+	}
+	if len(d.mixed) > 0 {
+		parts = append(parts, "the files of "+strings.Join(d.mixed.members(), ", "))
+	}
+
+	switch {
+	case len(parts) > 0:
+		return fmt.Sprintf("This deletes %s, and %s. It cannot be undone.", project, strings.Join(parts, ", and "))
+	case len(d.kept) > 0:
+		return "This deletes " + project + ", and none of its volumes."
+	}
+	return "This deletes " + project + ", which has no volumes that only it uses."
 }
 
 // unforced is a value for the force argument of deleteData.
 const unforced = false
 
-// deleteData deletes a project, and then the named volumes.
-func deleteData(ctx context.Context, a *client.App, project client.LocalProject, names []string, force bool) error {
+// deleteData deletes a project, and then some of its volumes.
+func deleteData(ctx context.Context, a *client.App, project client.LocalProject, toDelete volumesToDelete, force bool) error {
+	names := toDelete.whole.names()
+
 	// Nothing is left that an interrupted restore could save.
 	if err := deleteProject(ctx, a, project, plan.Goal{Force: force, DeletesData: true}); err != nil {
 		return err
@@ -154,13 +218,25 @@ func deleteData(ctx context.Context, a *client.App, project client.LocalProject,
 			a.Result.Add(client.KindVolume, name, "deleted")
 		}
 
+		for _, name := range toDelete.mixed.names() {
+			if err := volumes.RemoveMembers(ctx, s, name, toDelete.mixed[name]); err != nil {
+				return exit.WithLine(err, "the workloads are deleted, but some volumes remain\n  Repeat the command.")
+			}
+			a.Data("%s removed from %s", strings.Join(toDelete.mixed[name], ", "), name)
+			a.Result.Add(client.KindVolume, name, "updated")
+		}
+
 		volumes.AwaitRemoval(ctx, s, names)
+		if len(toDelete.kept) > 0 {
+			a.Talk("the data of %s is kept in %s, and the next deploy uses it",
+				strings.Join(toDelete.kept.members(), ", "), strings.Join(toDelete.kept.names(), ", "))
+		}
 		return nil
 	})
 }
 
 // exclusiveVolumes returns the volumes of a project that no other project uses.
-func exclusiveVolumes(s *client.Session, project client.LocalProject) (d volumesToDelete, err error) {
+func exclusiveVolumes(s *client.Session, project client.LocalProject) (d volumeGroups, err error) {
 	status, err := s.Status()
 	if err != nil {
 		return d, err
@@ -187,17 +263,17 @@ func exclusiveVolumes(s *client.Session, project client.LocalProject) (d volumes
 		isNamed := slices.Contains(h.VolumesOf(h.Stored), name) || strings.HasPrefix(name, project.Name+"-")
 		return isNamed && !deploy.IsUsedOutside(status, plan.FindVolume(status, name), project.Name)
 	}
-	d.names = slices.DeleteFunc(h.AllVolumes(), func(name string) bool { return !isOwn(name) })
 
-	for _, name := range d.names {
-		d.members = append(d.members, deploy.DirectoriesOf(h.Stored, name)...)
+	d = volumeGroups{}
+	for _, name := range slices.DeleteFunc(h.AllVolumes(), func(name string) bool { return !isOwn(name) }) {
+		members := deploy.DirectoriesOf(h.Stored, name)
 		for _, release := range h.Releases {
-			d.members = append(d.members, deploy.DirectoriesOf(deploy.SpecsOf(release), name)...)
+			members = append(members, deploy.DirectoriesOf(deploy.SpecsOf(release), name)...)
 		}
-	}
 
-	slices.Sort(d.members)
-	d.members = slices.Compact(d.members)
+		slices.Sort(members)
+		d[name] = slices.Compact(members)
+	}
 	return d, nil
 }
 
@@ -231,13 +307,21 @@ func checkOwns(s *client.Session, project string) error {
 }
 
 // checkMayRemove keeps a deploy key from deleting the workloads of volumes that it then has to leave.
-func checkMayRemove(s *client.Session, names []string) error {
-	o, err := OwnEntry(s)
+func checkMayRemove(a *client.App, toDelete volumesToDelete) error {
+	var o trust.Operator
+	err := a.With(func(s *client.Session) (err error) {
+		o, err = OwnEntry(s)
+		return err
+	})
 	if err != nil {
 		return err
 	}
 
-	for _, name := range names {
+	if o.Role == trust.RoleDeploy && len(toDelete.mixed) > 0 {
+		return exit.Errorf(exit.Failed, "operator %s may not delete a part of volume %s, so nothing was deleted: that needs an admin",
+			o.Name, toDelete.mixed.names()[0])
+	}
+	for _, name := range toDelete.whole.names() {
 		if o.Role == trust.RoleDeploy && !o.OwnsCopy(name) {
 			return exit.Errorf(exit.Failed, "operator %s may not delete volume %s, so nothing was deleted: a deploy key needs `colloid "+
 				"trust add --copy`, and a prefix for its copies that does not cover the original", o.Name, name)

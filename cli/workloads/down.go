@@ -34,7 +34,8 @@ The project keeps its volumes and its releases. To remove it from the cluster, u
 On a terminal, the command asks before it stops a whole project.
 
 With --volumes, the command deletes the project and its volumes with all their snapshots, which cannot be undone. Without a
-terminal, deleting a volume needs --yes. The command refuses to delete the data of a bind mount or of an external volume.
+terminal, deleting a volume needs --yes. The data of bind mounts and of external volumes is kept. If a service mounts
+such data beside a named volume, the command refuses, and prints a command that deletes only the named volumes.
 If the project has services that the files lack, --volumes needs --remove-orphans.`,
 		Example: "  colloid down\n  colloid -p staging down --volumes",
 		RunE: func(command *cobra.Command, services []string) error {
@@ -152,26 +153,17 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 			"  To delete those services too, %s.", namesOf(spared), repeatWithoutOrphans)
 	}
 
-	toDelete, err := findVolumesToDelete(a, project)
+	toDelete, err := findDisposable(a, project)
 	if err != nil {
 		return err
 	}
-
-	kept := slices.DeleteFunc(toDelete.members, func(name string) bool { return project.File != nil && project.File.IsDisposable(name) })
-	if len(kept) > 0 {
-		reason := "Each of these is a bind mount, an external volume, or a volume that no service of an enabled profile mounts."
-		if project.File == nil {
-			reason = "Only the project's Compose file shows which volumes are disposable. Name that file with -f."
-		}
-
-		return exit.Errorf(exit.Usage, "nothing was changed, because --volumes would delete data that Docker Compose may keep: %s\n"+
-			"  %s\n  To delete all data of the project, run `%s`.",
-			strings.Join(kept, ", "), reason, cmdline.Format("colloid delete -p %s --volumes", project.Spelling))
+	if err := checkMayRemove(a, toDelete); err != nil {
+		return err
 	}
 
 	a.Talk("%s", toDelete.warning(project.Name))
 	switch {
-	case f.yes, len(toDelete.names) == 0 && !a.IsInteractive():
+	case f.yes, toDelete.isEmpty() && !a.IsInteractive():
 	case !a.IsInteractive():
 		return exit.Errorf(exit.Usage, "nothing was changed\n  To confirm without a terminal, use --yes.")
 	default:
@@ -179,5 +171,31 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 			return err
 		}
 	}
-	return deleteData(ctx, a, project, toDelete.names, unforced)
+	return deleteData(ctx, a, project, toDelete, unforced)
+}
+
+// findDisposable returns the groups whose data Docker Compose would delete. A group's snapshots have all of its members, so it refuses
+// a group that also has other data.
+func findDisposable(a *client.App, project client.LocalProject) (none volumesToDelete, err error) {
+	groups, err := findGroups(a, project)
+	if err != nil {
+		return none, err
+	}
+	if project.File == nil && len(groups) > 0 {
+		return none, exit.Errorf(exit.Usage, "nothing was changed, because --volumes would delete data that Docker Compose may keep: %s\n"+
+			"  Only the project's Compose file shows which volumes are disposable. Name that file with -f.\n"+
+			"  To delete all data of the project, including that of its bind mounts, run `%s`.",
+			strings.Join(groups.members(), ", "), cmdline.Format("colloid delete -p %s --volumes", project.Spelling))
+	}
+
+	toDelete := groups.choose(func(member string) bool { return project.File.IsDisposable(member) })
+	if len(toDelete.mixed) == 0 {
+		return toDelete, nil
+	}
+
+	disposable := slices.DeleteFunc(groups.members(), func(member string) bool { return !project.File.IsDisposable(member) })
+	return none, exit.Errorf(exit.Usage, "nothing was changed, because %s also has data that Docker Compose would keep\n"+
+		"  To keep %s, and delete the project with its other volumes, run `%s`.",
+		strings.Join(toDelete.mixed.names(), ", "), strings.Join(toDelete.kept.members(), ", "),
+		cmdline.Format("colloid delete -p %s --volumes --only %s", project.Spelling, strings.Join(disposable, ",")))
 }
