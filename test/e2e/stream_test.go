@@ -66,6 +66,7 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 		}
 		return last.WaitActive(ctx, waitTimeout)
 	})
+	f.admit(last, first)
 
 	directory := t.TempDir()
 	secret := filepath.Join(directory, "secret")

@@ -235,12 +235,7 @@ func TestRecoveryLosesNoRows(t *testing.T) {
 func TestEverydayCommandsKeepDataSafe(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	line, environment := newOperator(t, "anna")
-	c := startContainers(t, func(string, int) string { return "exec *\n" + line })
-	for _, cell := range c.Cells {
-		cell.ClientEnvironment = append(cell.ClientEnvironment, environment...)
-	}
-
+	c := startContainers(t, func(string, int) string { return "exec *\n" })
 	f := &volumeFixture{fixture: c.fixture}
 	c.push("box:1", "one", nil)
 	spec := func(lines string) string {

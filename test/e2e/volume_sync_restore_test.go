@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -56,8 +55,7 @@ func TestSyncVolumeThatIsOverHalfFullIsRestored(t *testing.T) {
 
 	// The owner dies at that point.
 	f.countTo(3)
-	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volume", "import", "db", "-")
-	command.Env = []string{"COLLOID_SOCKET=" + f.owner.Socket()}
+	command := f.owner.CLI(t.Context(), "volume", "import", "db", "-")
 	input, err := command.StdinPipe()
 	f.must(err, command.Start())
 
