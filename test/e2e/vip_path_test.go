@@ -86,7 +86,7 @@ func (g gateways) useXDP(cell int, conn net.Conn) {
 	})
 }
 
-// Covers: F100, F108.
+// Covers: ARCH-5, F100, F108.
 func TestVIPPaths(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

@@ -40,7 +40,7 @@ type entry struct {
 	reason string // why it is not implemented yet
 }
 
-var idForm = regexp.MustCompile(`^((SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT)-[0-9]+|[DF][0-9]+)$`)
+var idForm = regexp.MustCompile(`^((SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT|ARCH|ROUTE)-[0-9]+|CRDT-ACTOR|[DF][0-9]+)$`)
 
 func parse(text string) ([]entry, error) {
 	var entries []entry

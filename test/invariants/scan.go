@@ -15,7 +15,7 @@ import (
 var (
 	testName = regexp.MustCompile(`^(Test|Fuzz)[A-Z]`)
 	covers   = regexp.MustCompile(`(?m)^Covers: .*`)
-	idInText = regexp.MustCompile(`\b(SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT|D|F)-?([0-9]+)\b`)
+	idInText = regexp.MustCompile(`\b(SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT|ARCH|ROUTE|D|F)-?([0-9]+)\b`)
 )
 
 // scenarios is the directory of the simulator's scenario files.

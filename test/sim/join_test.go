@@ -255,6 +255,7 @@ func addressesKnown(w *World) bool {
 }
 
 // Two members have only unusable addresses for each other, so they must look each other up through peers.
+// Covers: ROUTE-2.
 func TestLookupFindsMembersWithWrongAddresses(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 5})

@@ -74,7 +74,7 @@ func TestIPv6BehindFirewalls(t *testing.T) {
 }
 
 // A joining machine classifies its NAT correctly and publishes its observed address (BOOT-4).
-// Covers: BOOT-4, F31, F32.
+// Covers: ROUTE-5, BOOT-4, F31, F32.
 func TestClassifyEveryNAT(t *testing.T) {
 	t.Parallel()
 	want := map[NATKind]wire.Reach{

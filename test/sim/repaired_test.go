@@ -262,7 +262,7 @@ func TestJoinerKilledAtOnceComesBack(t *testing.T) {
 }
 
 // Instance reports are gossiped immediately, not at the next timer.
-// Covers: F101.
+// Covers: ARCH-3, F101.
 func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 	t.Parallel()
 	for _, seed := range seeds(5) {

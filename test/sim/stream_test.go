@@ -123,7 +123,7 @@ func streamWorld(t *testing.T, seed uint64, cells int, network NetworkOptions) *
 }
 
 // Every cell, even an isolated one, knows a workload's hosts without sending anything (STREAM-1).
-// Covers: STREAM-1.
+// Covers: ARCH-4, STREAM-1.
 func TestHostsAreKnownWithoutAsking(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 5})
@@ -211,7 +211,7 @@ func (w *World) rebind(n *Node, port uint16) {
 }
 
 // Relays store nothing, see no plaintext and learn no addresses from a stream (STREAM-3, STREAM-5).
-// Covers: STREAM-3, STREAM-5, F155, F17.
+// Covers: ARCH-1, STREAM-3, STREAM-5, F155, F17.
 func TestRelayedStreamTeachesNothing(t *testing.T) {
 	t.Parallel()
 	w := streamWorld(t, 3, 5, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 3 * time.Millisecond})

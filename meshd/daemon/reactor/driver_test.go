@@ -245,6 +245,7 @@ func TestRunsArriveAsDatagrams(t *testing.T) {
 }
 
 // The VM runs this on Linux 5.10, whose io_uring is too old.
+// Covers: ARCH-6.
 func TestDefaultDriverWorksOnThisKernel(t *testing.T) {
 	r := open(t, small(DriverAuto, loopback4))
 	t.Log(r.Driver())
