@@ -60,6 +60,7 @@ func (s statement) matches(pattern statement) bool {
 type file struct {
 	machine    *machine
 	name       string // in the configuration directory, or an absolute path
+	directory  string // replaces the configuration directory, unless it is empty
 	old        string // as it was read; empty if the file is missing
 	text       string
 	changes    []string // for display: "+ STATEMENT" or "- STATEMENT"
@@ -86,12 +87,12 @@ func (f *file) path() string {
 	if strings.HasPrefix(f.name, "/") {
 		return f.name
 	}
-	return paths.SystemConfigDirectory + "/" + f.name
+	return cmp.Or(f.directory, paths.SystemConfigDirectory) + "/" + f.name
 }
 
 // open reads a file from the host's configuration directory.
 func (m *machine) open(ctx context.Context, name string) (*file, error) {
-	f := &file{machine: m, name: name}
+	f := &file{machine: m, name: name, directory: m.configDirectory}
 	text, err := m.run(ctx, nil, `if [ -e "$1" ]; then cat "$1"; fi`, f.path())
 	if err != nil {
 		return nil, m.failure("read "+f.path(), err)
@@ -332,15 +333,25 @@ func editAll(ctx context.Context, a *client.App, c consent, name string, edit fu
 		a.Talk("warning: with --ssh, the change stays out of the cluster file, and `colloid cluster apply` undoes it")
 	}
 
-	var changed []*file
 	for _, f := range files {
 		if err := edit(f); err != nil {
 			return unchanged(f.machine.failure("edit", err).Error())
 		}
+	}
 
+	if _, err := writeEdited(ctx, a, c, files); err != nil || c.dryRun {
+		return err
+	}
+	return missed(unreachable)
+}
+
+// writeEdited shows the changes of some files, and writes them once all hosts and the operator have accepted them.
+func writeEdited(ctx context.Context, a *client.App, c consent, files []*file) (isWritten bool, err error) {
+	var changed []*file
+	for _, f := range files {
 		showDifference(a, difference{f.machine.destination.String(), f.differences()})
 		if err := f.check(ctx); err != nil {
-			return unchanged(append([]string{err.Error()}, f.replacementHints()...)...)
+			return false, unchanged(append([]string{err.Error()}, f.replacementHints()...)...)
 		}
 		if len(f.changes) > 0 {
 			changed = append(changed, f)
@@ -348,20 +359,19 @@ func editAll(ctx context.Context, a *client.App, c consent, name string, edit fu
 	}
 
 	if len(changed) == 0 {
-		return missed(unreachable)
+		return false, nil
 	}
 	if proceed, err := c.confirm(a, endedProtections(changed)); !proceed {
-		return err
+		return false, err
 	}
 
 	for _, f := range changed {
 		if err := f.write(ctx); err != nil {
-			return exit.Errorf(exit.Failed, "%w\n  Repeat the command to change the remaining hosts.", err)
+			return false, exit.Errorf(exit.Failed, "%w\n  Repeat the command to change the remaining hosts.", err)
 		}
 		f.machine.say("wrote %s", f.path())
 	}
-
-	return missed(unreachable)
+	return true, nil
 }
 
 // missed returns the failure of a command that has left out the unreachable hosts, if there are any.

@@ -29,6 +29,10 @@ type machine struct {
 	destination ssh.Destination
 	login       *ssh.Login
 	facts       map[string]string // from inspectScript
+
+	// These are set only for a local cell that runs without the packages.
+	configDirectory string
+	wrapper         []string // runs the scripts, in place of sudo
 }
 
 // inspectScript prints one NAME=VALUE line for each fact. It changes nothing and needs no privileges.
@@ -108,7 +112,7 @@ func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*ma
 	}
 	if err == nil && m.facts["privileged"] == "" {
 		err = errors.New("the user is not root and cannot use sudo without a password\n" +
-			"  Log in as root, or give the user passwordless sudo.")
+			"  Log in as root, or give the user passwordless sudo. On the host itself, you can run colloid with sudo instead.")
 	}
 	if err != nil {
 		return m, m.failure("log in", err)
@@ -146,9 +150,13 @@ const outputMarker = "colloid-output\n"
 // run runs a shell script as root and returns its output. The script stops at the first error. input may be nil.
 func (m *machine) run(ctx context.Context, input io.Reader, script string, arguments ...string) (string, error) {
 	words := append([]string{"sh", "-euc", "echo " + outputMarker + script, "sh"}, arguments...)
-	if m.facts["uid"] != "0" {
+	switch {
+	case m.wrapper != nil:
+		words = slices.Concat(m.wrapper, words)
+	case m.facts["uid"] != "0":
 		words = append([]string{"sudo", "-n"}, words...)
 	}
+
 	text, err := m.execute(ctx, input, words...)
 	_, own, _ := strings.Cut(string(text), outputMarker)
 	return own, err

@@ -19,7 +19,8 @@ const policyHelp = `HELPER names a file in /etc/colloid, such as runnerd for run
 applies it, after all hosts have checked the change. If some hosts are down, it changes the others and then fails.
 Secrets are stored on the hosts and in your configuration directory; the cluster file only refers to them.
 
-With --ssh, or in a cluster that was set up by hand, it edits only the hosts' files.`
+With --ssh, or in a cluster that was set up by hand, it edits only the hosts' files. Without a context, it edits the file
+that this host's cell reads, and names the other hosts.`
 
 // PolicyCommands returns the subcommands of `colloid cluster policy` that act on all hosts.
 func PolicyCommands(a *client.App) []*cobra.Command {
@@ -141,13 +142,6 @@ func policyCommand(a *client.App, command *cobra.Command, define func(*policyEdi
 			byHost[host] = append(byHost[host], newStatement(s))
 		}
 
-		// Advice names this command wherever host policy lacks a statement, also on hosts that were set up by hand.
-		if target, err := a.Target(); err == nil && (target == nil || target.Name == "") {
-			return exit.Errorf(exit.Usage, "this command needs a context\n"+
-				"  Create one with `colloid context set`. If the hosts were set up by hand, edit /etc/colloid/%s.policy on each of them instead.",
-				e.policy)
-		}
-
 		for _, host := range slices.Sorted(maps.Keys(byHost)) {
 			if host != "" {
 				part := &policyEdit{policy: e.policy, hosts: []string{host}}
@@ -201,7 +195,12 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 		e.explanations = append(e.explanations, edit.explain()...)
 	}
 
-	if !usesFile(a) && len(e.hosts)+len(e.parts) == 0 {
+	// Advice names this command wherever host policy lacks a statement, also on hosts that were set up by hand.
+	isForAll := len(e.hosts)+len(e.parts) == 0
+	if target, err := a.Target(); err == nil && target == nil {
+		return e.editLocalCell(ctx, a, isForAll)
+	}
+	if !usesFile(a) && isForAll {
 		e.revokes = len(e.added) == 0
 		return editAll(ctx, a, e.consent, fileNameOf(e.policy), e.editHostFile)
 	}

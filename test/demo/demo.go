@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
 )
 
@@ -158,6 +159,35 @@ func InstallPackages() {
 	_ = install.Run() // checkMachine reports what is still missing
 }
 
+// awaitHealth waits until all hosts are up, and none has an alarm that needs attention.
+func awaitHealth(ctx context.Context, c *cluster.Cluster) error {
+	return cluster.WaitFor(ctx, commandLimit, "the cluster to be healthy", func(ctx context.Context) error {
+		for _, cell := range c.Cells {
+			status, err := cell.Status(ctx)
+			if err != nil {
+				return err
+			}
+			if at := slices.IndexFunc(status.Alarms, func(a api.Alarm) bool { return a.Severity != api.Info }); at >= 0 {
+				return fmt.Errorf("%s has the alarm %q", cell.Name, status.Alarms[at].Text)
+			}
+			if err := checkSettled(status, nil); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// conclude prints the verdict of a demo whose steps have all passed, once the cluster is healthy.
+func conclude(ctx context.Context, c *cluster.Cluster, verdict string) error {
+	if err := awaitHealth(ctx, c); err != nil {
+		return err
+	}
+
+	fmt.Printf("\nPassed: %s The cluster is healthy again.\n", verdict)
+	return nil
+}
+
 // remove deletes a cluster, and checks that nothing has leaked.
 func remove(c *cluster.Cluster) error {
 	if err := c.Close(); err != nil {
@@ -167,7 +197,7 @@ func remove(c *cluster.Cluster) error {
 		return fmt.Errorf("leaked resources: %s", strings.Join(left, "; "))
 	}
 
-	fmt.Println("\nThe cluster has been removed. `make demo KEEP=1` leaves it running for you to explore.")
+	fmt.Println("The cluster has been removed. `make demo KEEP=1` leaves it running for you to explore.")
 	return nil
 }
 

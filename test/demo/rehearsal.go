@@ -62,6 +62,9 @@ func rehearse(ctx context.Context, options Options) error {
 		err = r.play(ctx)
 	}
 	r.printOmissions()
+	if err == nil {
+		err = conclude(ctx, c, "the project came back on the other hosts after a drain and after a power cut.")
+	}
 
 	switch {
 	case options.Keep && ctx.Err() == nil: // after a failure, the user will want to see the logs

@@ -207,7 +207,10 @@ func (s *story) play(ctx context.Context) (err error) {
 	}
 
 	heading("What the visitor saw")
-	return printTable(os.Stdout, table)
+	if err := printTable(os.Stdout, table); err != nil {
+		return err
+	}
+	return conclude(ctx, s.cluster, "the shop has every order that it has confirmed.")
 }
 
 // measure ends the visitor's period, and looks for all confirmed orders in the database.

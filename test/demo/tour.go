@@ -119,7 +119,23 @@ func (t *tour) play(ctx context.Context) error {
 		return err
 	}
 
-	return t.show(ctx, witness, parts)
+	if err := counter.explainFailover(ctx); err != nil {
+		return err
+	}
+
+	t.say("starting %s again", victim.Name)
+	if err := victim.PowerOn(ctx); err != nil {
+		return err
+	}
+	if err := awaitHealth(ctx, t.cluster); err != nil {
+		t.sayStatus(ctx, witness)
+		return err
+	}
+	if err := t.show(ctx, witness, parts); err != nil {
+		return err
+	}
+
+	return conclude(ctx, t.cluster, "the other hosts took over when "+victim.Name+" died, and the counter kept its value.")
 }
 
 // show prints the status and sends one request to each replica.

@@ -118,5 +118,16 @@ func (c *counter) verify(ctx context.Context, died time.Time) error {
 	}
 
 	c.say("counter: still %d, now on %s, %.1fs after the kill", value, c.owner.Name, time.Since(died).Seconds())
-	return c.command(ctx, "volumes")
+	return nil
+}
+
+// explainFailover says what the failover could have lost. It answers the alarm that a snapshot volume raises for that.
+func (c *counter) explainFailover(ctx context.Context) error {
+	if c.synchronous {
+		return nil
+	}
+
+	c.say("counter: its volume continued from the last snapshot, because synchronous volumes cannot run here")
+	c.say("counter: newer writes would be lost, so Colloid asks for a check of the data. We have checked it")
+	return c.command(ctx, "volumes", "acknowledge", counterVolume)
 }

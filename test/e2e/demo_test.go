@@ -26,6 +26,8 @@ import (
 const containerCapabilities = "-all,+chown,+dac_override,+fsetid,+fowner,+mknod,+net_raw,+setgid,+setuid,+setfcap," +
 	"+setpcap,+net_bind_service,+sys_chroot,+kill,+audit_write"
 
+const demoVerdict = "The cluster is healthy again."
+
 // runDemo runs the demo behind the words of a wrapper command, and returns its output.
 func runDemo(t *testing.T, wrapper ...string) string {
 	testenv.Needs(t, testenv.Containers, testenv.BlockDevices)
@@ -68,6 +70,9 @@ func TestDemoTellsItsStory(t *testing.T) {
 	if !strings.Contains(output, "LOST ORDERS") {
 		t.Fatal("the demo fell back to its tour")
 	}
+	if !strings.Contains(output, demoVerdict) {
+		t.Error("the story ends without a verdict")
+	}
 	if !strings.Contains(output, "migration 3: ERROR") {
 		t.Error("the story does not show why the migration has failed")
 	}
@@ -94,10 +99,13 @@ func TestDemoFallsBackToItsTour(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			output := runDemo(t, c.wrapper...)
-			for _, want := range []string{"because " + c.reason, "failover_after", "after the failure"} {
+			for _, want := range []string{"because " + c.reason, "failover_after", "after the failure", demoVerdict} {
 				if !strings.Contains(output, want) {
 					t.Errorf("the output lacks %q", want)
 				}
+			}
+			if strings.Contains(output, "CRITICAL") {
+				t.Error("the tour shows a critical alarm")
 			}
 		})
 	}
@@ -128,7 +136,7 @@ func TestDemoRehearsesAUsersProject(t *testing.T) {
 	os.WriteFile(file, []byte(edits.Replace(string(project))), 0o600)
 
 	output := runDemo(t, "sh", "-c", `exec "$@" --file "$0"`, file)
-	for _, want := range []string{`Drain +0 of \d`, `Power cut +0 of \d`, `https://forge.test`, `the host path /opt/appdata/gitea`} {
+	for _, want := range []string{`Drain +0 of \d`, `Power cut +0 of \d`, `https://forge.test`, `the host path /opt/appdata/gitea`, demoVerdict} {
 		if !regexp.MustCompile(want).MatchString(output) {
 			t.Errorf("the output lacks %q", want)
 		}

@@ -14,6 +14,10 @@ const (
 // SystemConfigDirectory holds the host's configuration and one NAME.policy file per helper.
 const SystemConfigDirectory = "/etc/colloid"
 
+// PolicyLinks is a directory in the state root of a cell that runs without systemd. It has a symbolic link for each helper, with
+// that helper's name, to the policy file that the helper reads. Only the user who has started the cell can change the links.
+const PolicyLinks = "policies"
+
 // SystemHelperSockets holds the helpers' sockets under systemd. Unlike SystemRunDirectory, it belongs to root.
 const SystemHelperSockets = "/run/colloid-helpers"
 

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/cli/client/paths"
 	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
 )
@@ -118,7 +119,32 @@ func (l *launcher) takeDirectory() error {
 	}
 
 	l.lock = lock
+	if err := o.linkPolicies(); err != nil {
+		o.Log.Warn("cannot record the paths of the policy files, so you must edit them by hand", "error", err)
+	}
 	return o.prepareDirectories()
+}
+
+// linkPolicies tells later commands which policy files this cell reads. They must not ask meshd, which could name any file.
+func (o *Options) linkPolicies() error {
+	directory := filepath.Join(o.Directory, paths.PolicyLinks)
+	if err := os.RemoveAll(directory); err != nil {
+		return err
+	}
+	if err := os.Mkdir(directory, 0o755); err != nil {
+		return err
+	}
+
+	for _, h := range o.Helpers {
+		at := slices.Index(h.Arguments, "--policy")
+		if at < 0 {
+			continue
+		}
+		if err := os.Symlink(h.Arguments[at+1], filepath.Join(directory, h.Name)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // directoryCheck is how often the launcher checks for deleted directories. The daemons can rewrite their files but lack
