@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/test/sim"
 )
 
@@ -19,7 +19,7 @@ import (
 type slowUpdate struct {
 	*sim.World
 	host, observer *sim.Node
-	actual         reconcile.Actual
+	actual         runstate.Actual
 }
 
 var newImage = [32]byte{2}
@@ -51,7 +51,7 @@ func beginSlowUpdate(t *testing.T) *slowUpdate {
 	u := beginUpdate(t, false, func(n *sim.Node) { n.Host().StartDelay = time.Hour })
 	for i := range 2 {
 		for _, actual := range u.Node(i).Orchestrator().Instances("spread.web") {
-			if actual.State == reconcile.Starting {
+			if actual.State == runstate.Starting {
 				u.host, u.observer, u.actual = u.Node(i), u.Node(1-i), actual
 				return u
 			}

@@ -13,7 +13,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/test/sim"
 )
 
@@ -244,23 +244,23 @@ func TestInvokeErrorMessages(t *testing.T) {
 	w.Run(10 * time.Second)
 
 	// Use the simulated host's instance ID; otherwise that instance would still count as ready.
-	id := reconcile.InstanceID{Digest: wanted.InstanceDigest(), KeyHash: n.Cell().Store().Hash([]byte("wasm.thumbs"))}
+	id := runstate.InstanceID{Digest: wanted.InstanceDigest(), KeyHash: n.Cell().Store().Hash([]byte("wasm.thumbs"))}
 	on := fmt.Sprintf("the instance of wasm.thumbs on cell %s ", n.ID())
 	for _, test := range []struct {
-		state    reconcile.State
+		state    runstate.State
 		reason   string
 		restarts uint32
 		serves   int
 		want     string
 		again    bool
 	}{
-		{reconcile.Ready, "", 0, 2, on + "is not responding or has just exited", true},
-		{reconcile.Starting, "", 0, 1, on + "is starting", true},
-		{reconcile.Starting, "", 3, 1, on + "is starting, after 3 restarts", true},
-		{reconcile.Backoff, "the module cannot be instantiated: unreachable", 4, 0,
+		{runstate.Ready, "", 0, 2, on + "is not responding or has just exited", true},
+		{runstate.Starting, "", 0, 1, on + "is starting", true},
+		{runstate.Starting, "", 3, 1, on + "is starting, after 3 restarts", true},
+		{runstate.Backoff, "the module cannot be instantiated: unreachable", 4, 0,
 			on + "has exited: the module cannot be instantiated: unreachable", false},
 	} {
-		actual := reconcile.Actual{Key: "wasm.thumbs", Spec: module, State: test.state, Reason: test.reason,
+		actual := runstate.Actual{Key: "wasm.thumbs", Spec: module, State: test.state, Reason: test.reason,
 			Restarts: test.restarts, PID: 7, ID: id}
 		n.Input(func(now clock.Instant) { n.Cell().Do(now, func() { n.Orchestrator().HelperInstance(actual) }) })
 		w.Run(time.Millisecond)

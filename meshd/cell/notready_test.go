@@ -9,7 +9,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/test/sim"
 )
 
@@ -50,15 +50,15 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 		return string(one.Instances[0].State), one.Instances[0].Reason + " | " + one.Reason
 	}
 
-	report := func(change func(*reconcile.Actual)) {
+	report := func(change func(*runstate.Actual)) {
 		actual := host.Orchestrator().Instances("spread.web")[0]
 		change(&actual)
 		host.Input(func(now clock.Instant) { host.Cell().Do(now, func() { host.Orchestrator().HelperInstance(actual) }) })
 		w.Run(time.Second)
 	}
 
-	for _, s := range []reconcile.State{reconcile.Starting, reconcile.Unready} {
-		report(func(a *reconcile.Actual) { a.State, a.Reason, a.PID = s, reason, 7 })
+	for _, s := range []runstate.State{runstate.Starting, runstate.Unready} {
+		report(func(a *runstate.Actual) { a.State, a.Reason, a.PID = s, reason, 7 })
 		for _, n := range []*sim.Node{host, other} {
 			if state, text := says(n); state != s.String() || strings.Count(text, reason) != 2 {
 				t.Errorf("%v: %s, %s", s, state, text)
@@ -72,7 +72,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 
 		before := value()
 		for range 5 {
-			report(func(*reconcile.Actual) {})
+			report(func(*runstate.Actual) {})
 		}
 
 		if string(before) != string(value()) {
@@ -80,8 +80,8 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 		}
 	}
 
-	report(func(a *reconcile.Actual) {
-		a.State, a.Reason, a.PID = reconcile.Starting, "pulls: 7 of 90 MiB", 0
+	report(func(a *runstate.Actual) {
+		a.State, a.Reason, a.PID = runstate.Starting, "pulls: 7 of 90 MiB", 0
 		a.Fetching = true
 	})
 	if _, text := says(host); !strings.Contains(text, "7 of 90 MiB") {
@@ -91,7 +91,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 		t.Error(text)
 	}
 
-	report(func(a *reconcile.Actual) { a.State, a.Reason, a.PID = reconcile.Ready, "", 7 })
+	report(func(a *runstate.Actual) { a.State, a.Reason, a.PID = runstate.Ready, "", 7 })
 	if state, text := says(other); state != "ready" || text != " | " {
 		t.Errorf("%s, %s", state, text)
 	}

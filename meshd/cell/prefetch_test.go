@@ -8,7 +8,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/test/sim"
 )
 
@@ -19,8 +19,8 @@ func TestFailoverPrefetchOmitsSecrets(t *testing.T) {
 	w.Run(15 * time.Second)
 	seen := map[bool]int{}
 
-	w.AddChecker(&sim.Checker{Name: "secrets", Action: func(_ *sim.World, n *sim.Node, a reconcile.Action) error {
-		if a.Kind == reconcile.Prepare {
+	w.AddChecker(&sim.Checker{Name: "secrets", Action: func(_ *sim.World, n *sim.Node, a runstate.Action) error {
+		if a.Kind == runstate.Prepare {
 			update := len(n.Running()) > 0
 			if seen[update]++; update != (a.Environment != nil) {
 				t.Errorf("prepared for an update: %t, with secrets: %t", update, a.Environment != nil)
@@ -53,7 +53,7 @@ func TestUnsolicitedPrefetchResultIsIgnored(t *testing.T) {
 	n := w.Node(0)
 	for _, failure := range []string{"", "no", strings.Repeat("x", 1<<16)} {
 		n.Input(func(now clock.Instant) {
-			n.Cell().Do(now, func() { n.Orchestrator().HelperPrepared(reconcile.InstanceID{KeyHash: 1, Digest: 2}, failure) })
+			n.Cell().Do(now, func() { n.Orchestrator().HelperPrepared(runstate.InstanceID{KeyHash: 1, Digest: 2}, failure) })
 			for _, i := range n.Orchestrator().Instances("spread.web") {
 				n.Cell().Do(now, func() { n.Orchestrator().HelperPrepared(i.ID, failure) })
 			}

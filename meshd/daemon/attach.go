@@ -13,7 +13,7 @@ import (
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 const (
@@ -236,21 +236,21 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 var errNoInstance = errors.New("no such instance")
 
 // instance finds the requested local instance by digest, defaulting to the serving one.
-func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) {
-	var found *reconcile.Actual
+func (a *attachments) instance(r *attach.Request) (runstate.InstanceID, error) {
+	var found *runstate.Actual
 	for _, actual := range a.daemon.assembly.Orchestrator.Instances(r.Key) {
 		named := r.Digest == "" || fmt.Sprintf("%016x", actual.ID.Digest) == r.Digest
 		if actual.ID.Slot != r.Slot || !named {
 			continue
 		}
-		replacesUnready := found != nil && found.State != reconcile.Ready && actual.State == reconcile.Ready
+		replacesUnready := found != nil && found.State != runstate.Ready && actual.State == runstate.Ready
 		if found == nil || replacesUnready {
 			found = &actual
 		}
 	}
 
 	if found == nil {
-		return reconcile.InstanceID{}, fmt.Errorf("host %v runs %w of %.96s: see `colloid status`",
+		return runstate.InstanceID{}, fmt.Errorf("host %v runs %w of %.96s: see `colloid status`",
 			a.daemon.cell.Self(), errNoInstance, r.Key)
 	}
 

@@ -12,7 +12,7 @@ import (
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon/helpers/runnerclient"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -97,7 +97,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 
 	testenv.Eventually(t, "the failure is known", func() (known bool) {
 		r.inspect(func(c *cell.Cell) {
-			_, failure, ok := r.daemon.assembly.Orchestrator.Prefetched(reconcile.InstanceID{KeyHash: ahead.Id.KeyHash, Digest: ahead.Id.Digest})
+			_, failure, ok := r.daemon.assembly.Orchestrator.Prefetched(runstate.InstanceID{KeyHash: ahead.Id.KeyHash, Digest: ahead.Id.Digest})
 			known = ok && strings.HasPrefix(failure, "no such? image!!!") && len(failure) == 200
 		})
 		return known

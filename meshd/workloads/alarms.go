@@ -7,7 +7,7 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/meshd/workloads/summary"
 )
 
@@ -44,11 +44,11 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 }
 
 // noteExit logs an exit that a new report from runnerd reveals, and counts it if the instance is restarted.
-func (sv *supervisor) noteExit(view *workloadView, l *localInstance, next *reconcile.Actual) {
+func (sv *supervisor) noteExit(view *workloadView, l *localInstance, next *runstate.Actual) {
 	switch {
 	case !l.exists():
 		l.crashes = summary.Crashes{}
-	case next.State == reconcile.Exited && l.actual.State != reconcile.Exited:
+	case next.State == runstate.Exited && l.actual.State != runstate.Exited:
 		sv.logInstance(controller.LevelInfo, "an instance has exited", view, l, exitReason(next))
 	case next.Restarts > l.actual.Restarts && (isRoutineExit(l.spec, next) || sv.views.excusesExit(view, next)):
 		sv.logInstance(controller.LevelInfo, "restarting an instance", view, l, exitReason(next))
@@ -66,10 +66,10 @@ func (sv *supervisor) noteExit(view *workloadView, l *localInstance, next *recon
 func (r *reporter) crashAlarm(view *workloadView, add func(api.Alarm)) {
 	now := r.host.Now()
 	for _, l := range view.local {
-		if !l.crashes.AreFrequent() || !l.exists() || l.stopping || l.actual.State == reconcile.Exited {
+		if !l.crashes.AreFrequent() || !l.exists() || l.stopping || l.actual.State == runstate.Exited {
 			continue
 		}
-		if l.actual.State != reconcile.Backoff && l.crashes.AreOver(now) {
+		if l.actual.State != runstate.Backoff && l.crashes.AreOver(now) {
 			continue
 		}
 

@@ -8,7 +8,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // revision is a decoded spec.
@@ -148,7 +148,7 @@ func (o *Orchestrator) sweepOrphans() {
 }
 
 // retain keeps the spec of a local instance replicated after it has dropped out of the history.
-func (h *history) retain(view *workloadView, actual *reconcile.Actual) {
+func (h *history) retain(view *workloadView, actual *runstate.Actual) {
 	digest := actual.ID.Digest
 	// Only a restore needs the spec, and a job goes straight to the desired revision.
 	if view.spec == nil || view.spec.Job {

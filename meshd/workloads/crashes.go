@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // A program can work on one host and crash on another, as MongoDB does on a CPU without AVX. A stateless service is then
@@ -40,16 +40,16 @@ func (v *views) hasBeenGood(view *workloadView, spec *workload.Spec) bool {
 // memory limit would be the same there.
 func (l *localInstance) keepsExiting() bool {
 	hitsItsLimit := l.spec.MemoryMiB != 0 && l.actual.OOMKills > l.streak.oomKills
-	return l.exists() && l.actual.State == reconcile.Backoff && l.actual.Restarts >= exitsMin && !hitsItsLimit
+	return l.exists() && l.actual.State == runstate.Backoff && l.actual.Restarts >= exitsMin && !hitsItsLimit
 }
 
 // noteLaunch learns from a report of runnerd whether this host can launch programs at all. It counts as unable from its failure to
 // launch a good revision until any instance becomes ready.
-func (sv *supervisor) noteLaunch(view *workloadView, l *localInstance, next *reconcile.Actual) {
-	wasLaunching := l.exists() && (l.actual.State == reconcile.Starting || l.actual.State == reconcile.Backoff)
-	hasFailed := next.Restarts > l.actual.Restarts && next.ExitCode == reconcile.ExitUnknown
+func (sv *supervisor) noteLaunch(view *workloadView, l *localInstance, next *runstate.Actual) {
+	wasLaunching := l.exists() && (l.actual.State == runstate.Starting || l.actual.State == runstate.Backoff)
+	hasFailed := next.Restarts > l.actual.Restarts && next.ExitCode == runstate.ExitUnknown
 	switch {
-	case wasLaunching && next.State == reconcile.Ready:
+	case wasLaunching && next.State == runstate.Ready:
 		sv.cannotLaunch = false
 	case wasLaunching && hasFailed && sv.views.hasBeenGood(view, l.spec):
 		sv.cannotLaunch = true
@@ -64,7 +64,7 @@ func (fs *failures) blameHost(view *workloadView, l *localInstance) {
 	}
 
 	// A new version is the likelier cause of its failure, unless the host cannot launch the good ones either.
-	isHostBroken := fs.cannotLaunch && l.actual.ExitCode == reconcile.ExitUnknown
+	isHostBroken := fs.cannotLaunch && l.actual.ExitCode == runstate.ExitUnknown
 	if !isHostBroken && !fs.views.hasBeenGood(view, l.spec) {
 		return
 	}
@@ -121,8 +121,8 @@ func crashesHere(slot uint16, tenants []tenant) (crashes bool) {
 			}
 
 			// A start may be a database's long recovery. Only one that follows repeated exits is taken for part of a loop.
-			isStarting := l.actual.State == reconcile.Starting && l.actual.Restarts < exitsMin
-			if isStarting || l.actual.State == reconcile.Ready || l.actual.State == reconcile.Unready {
+			isStarting := l.actual.State == runstate.Starting && l.actual.Restarts < exitsMin
+			if isStarting || l.actual.State == runstate.Ready || l.actual.State == runstate.Unready {
 				return false
 			}
 			crashes = crashes || (l.streak.blamesHost && l.keepsExiting())

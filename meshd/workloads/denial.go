@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // denialBackoffMax is the maximum lifetime of a denial that blocks a replica, in sweeps.
@@ -198,7 +198,7 @@ func (ds *denials) withdrawDenials() {
 
 	ds.runner.retry = false
 	for _, actual := range ds.runner.actualSorted() {
-		if view := ds.views.all[actual.Key]; view != nil && actual.State == reconcile.Denied && ds.runner.listed {
+		if view := ds.views.all[actual.Key]; view != nil && actual.State == runstate.Denied && ds.runner.listed {
 			ds.deny(view, actual.ID.Digest, actual.Reason)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/network/dns"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Names returns the ready instances of each workload name, with addresses that local containers can reach. For
@@ -69,7 +69,7 @@ func (o *Orchestrator) Forwarding() map[netip.Addr]dns.Forwarding {
 func targetLabel(slot uint16, cell string) string { return fmt.Sprintf("%d-%s", slot, cell) }
 
 // nearTarget returns the addresses and ports at which local containers reach a local instance.
-func (o *Orchestrator) nearTarget(actual *reconcile.Actual, gateways []netip.Addr) dns.Target {
+func (o *Orchestrator) nearTarget(actual *runstate.Actual, gateways []netip.Addr) dns.Target {
 	target := dns.Target{Label: targetLabel(actual.ID.Slot, o.self.String()), Near: true}
 	hasOwnAddress := actual.Address.IsValid()
 	switch {

@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/blobs"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // secrets stores and opens the sealed environments of workloads.
@@ -117,7 +117,7 @@ func (s *secrets) available(key string, spec *workload.Spec) bool {
 }
 
 // fillEnvironment attaches the decrypted environment to an action and reports false if it is unavailable.
-func (s *secrets) fillEnvironment(action *reconcile.Action) bool {
+func (s *secrets) fillEnvironment(action *runstate.Action) bool {
 	spec, err := workload.Decode(action.Spec)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return true

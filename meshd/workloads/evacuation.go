@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // evacuation implements controller.Evacuator.
@@ -135,7 +135,7 @@ func (e *evacuation) hasPeers() bool {
 
 // stopRest begins to stop all remaining instances.
 func (e *evacuation) stopRest() {
-	longest := reconcile.GraceDefault
+	longest := runstate.GraceDefault
 	for _, actual := range e.runner.actual {
 		longest = max(longest, graceOf(&actual))
 	}
@@ -149,7 +149,7 @@ func (e *evacuation) stopRest() {
 // operator may stop it (SAFE-1).
 func (e *evacuation) frozenHere() (key string, found bool) {
 	for _, actual := range e.runner.actualSorted() {
-		frozen := actual.State != reconcile.Denied && e.views.isFrozen(actual.Key)
+		frozen := actual.State != runstate.Denied && e.views.isFrozen(actual.Key)
 		if frozen && (!found || actual.Key < key) {
 			key = actual.Key
 			found = true
@@ -197,7 +197,7 @@ func leftText(left []api.LeftInstance) string {
 func (e *evacuation) Remaining() []api.LeftInstance {
 	var list []api.LeftInstance
 	for _, actual := range e.runner.actualSorted() {
-		if actual.State != reconcile.Denied && actual.State != reconcile.Exited {
+		if actual.State != runstate.Denied && actual.State != runstate.Exited {
 			list = append(list, api.LeftInstance{Key: actual.Key, Slot: int(actual.ID.Slot), PID: int(actual.PID)})
 		}
 	}

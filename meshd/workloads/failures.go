@@ -11,8 +11,8 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/meshd/workloads/summary"
 )
 
@@ -75,11 +75,11 @@ func (fs *failures) watchFailures(view *workloadView) {
 
 		s := &l.streak
 		// A restart ends the period of readiness, even if no report has shown the instance as down.
-		if l.actual.State != reconcile.Ready || l.actual.Restarts != s.restarts {
+		if l.actual.State != runstate.Ready || l.actual.Restarts != s.restarts {
 			s.ready, s.restarts = 0, l.actual.Restarts
 		}
 
-		if l.actual.State == reconcile.Ready {
+		if l.actual.State == runstate.Ready {
 			fs.watchRecovery(view, l)
 		} else if !fs.ownInstance(view, l.slot, l.digest).Finished {
 			fs.watchFailure(view, l)
@@ -122,7 +122,7 @@ func (fs *failures) hasUnready(view *workloadView, digest uint64) bool {
 }
 
 // isRoutineExit reports whether an instance last exited in order to be restarted, as queue workers do under Docker.
-func isRoutineExit(spec *workload.Spec, actual *reconcile.Actual) bool {
+func isRoutineExit(spec *workload.Spec, actual *runstate.Actual) bool {
 	return spec.DockerCompatible && actual.Restarts > 0 && actual.ExitCode == 0
 }
 
@@ -131,13 +131,13 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	// Nobody knows how long a first start, a job or the recovery of a database takes, and a move would begin it again.
 	record := fs.ownInstance(view, l.slot, l.digest)
 	mayBeSlow := !record.Proven || l.spec.Job || len(l.spec.Volumes) > 0
-	isWorking := l.actual.State == reconcile.Starting || (l.spec.Job && l.actual.State == reconcile.Unready)
+	isWorking := l.actual.State == runstate.Starting || (l.spec.Job && l.actual.State == runstate.Unready)
 	if mayBeSlow && isWorking {
 		return
 	}
 
 	// Docker leaves a slow or unhealthy container running, and a move would lose its files.
-	isLeftAlone := l.spec.DockerCompatible && (isWorking || l.actual.State == reconcile.Unready)
+	isLeftAlone := l.spec.DockerCompatible && (isWorking || l.actual.State == runstate.Unready)
 	if isLeftAlone || isRoutineExit(l.spec, &l.actual) {
 		return
 	}
@@ -190,11 +190,11 @@ func failureLimit(view *workloadView, l *localInstance, reports int) (limit time
 	// Moves slow down if they do not help: the limit doubles each time that there is one more report per replica.
 	doublings := min(reports/view.plan.Desired, failDoublingsMax)
 	switch {
-	case actual.State == reconcile.Backoff, actual.State == reconcile.Exited:
+	case actual.State == runstate.Backoff, actual.State == runstate.Exited:
 		return failAfter << doublings, exitReason(actual), true
-	case actual.State == reconcile.Unready:
+	case actual.State == runstate.Unready:
 		return unhealthyAfter << doublings, cmp.Or(actual.Reason, "the health check fails"), true
-	case actual.State == reconcile.Starting && actual.PID != 0:
+	case actual.State == runstate.Starting && actual.PID != 0:
 		// A move begins the start again, so a program that is only slow must soon get all the time that it needs. The
 		// shorter deadline of a failed update does not apply to its predecessor.
 		timeToStart := max(rollout.TimeToStart(view.spec, actual), rollout.TimeToStart(l.spec, actual)) + failAfter

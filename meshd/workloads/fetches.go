@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // A record that changes goes to every cell, so progress is published seldom, and more seldom for many replicas.
@@ -48,7 +48,7 @@ func (o *Orchestrator) HelperFetches(fetches map[[32]byte]schema.Fetch) {
 // fetchOf returns the progress of the fetch that a local instance or reservation waits for, or zero.
 func (sv *supervisor) fetchOf(view *workloadView, l *localInstance) schema.Fetch {
 	if l.exists() {
-		if l.actual.State != reconcile.Starting || l.actual.PID != 0 {
+		if l.actual.State != runstate.Starting || l.actual.PID != 0 {
 			return schema.Fetch{}
 		}
 		return sv.runner.fetches[l.spec.ImageDigest]

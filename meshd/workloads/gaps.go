@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/gap"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // gaps watches the services of each project come and go. Package gap has the rules.
@@ -130,7 +130,7 @@ func (g *gaps) causeOfLoss(view *workloadView) gap.Cause {
 		switch {
 		case hasExited && i.ExitCode == 0:
 			return gap.Quit
-		case hasExited && i.ExitCode != reconcile.ExitUnknown:
+		case hasExited && i.ExitCode != runstate.ExitUnknown:
 			return gap.Crashed
 		case i.State == schema.EndpointUnready:
 			return gap.Unhealthy
@@ -215,9 +215,9 @@ func (v *workloadView) crashesOnProbation() bool {
 func (v *views) isExcused(view *workloadView) bool { return v.excuse(view) > v.host.Now() }
 
 // excusesExit is like isExcused, for the last exit of one instance. No other service explains why a host cannot launch it.
-func (v *views) excusesExit(view *workloadView, actual *reconcile.Actual) bool {
-	isDown := actual.State == reconcile.Backoff || actual.State == reconcile.Starting
-	failsToLaunch := isDown && actual.Restarts > 0 && actual.ExitCode == reconcile.ExitUnknown
+func (v *views) excusesExit(view *workloadView, actual *runstate.Actual) bool {
+	isDown := actual.State == runstate.Backoff || actual.State == runstate.Starting
+	failsToLaunch := isDown && actual.Restarts > 0 && actual.ExitCode == runstate.ExitUnknown
 	return !failsToLaunch && v.isExcused(view)
 }
 

@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/gap"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Plan returns the latest decision about a workload, for tests.
@@ -70,7 +70,7 @@ func (o *Orchestrator) Audit() error {
 }
 
 // Prefetched returns the result of an instance's prefetch, for tests. ok is false if the cell needs none.
-func (o *Orchestrator) Prefetched(id reconcile.InstanceID) (done bool, failure string, ok bool) {
+func (o *Orchestrator) Prefetched(id runstate.InstanceID) (done bool, failure string, ok bool) {
 	if _, p := o.prefetches.lookupPrefetch(id); p != nil {
 		return p.done != 0, p.failure, true
 	}

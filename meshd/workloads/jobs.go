@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/job"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // jobs handles schedules and dependencies.
@@ -201,7 +201,7 @@ func (v *workloadView) endLostRun(record *schema.EndpointInstance) {
 
 	record.Finished = true
 	record.Current = true
-	record.ExitCode = reconcile.ExitUnknown
+	record.ExitCode = runstate.ExitUnknown
 }
 
 func (v *workloadView) isJob() bool { return v.spec != nil && v.spec.Job }

@@ -17,8 +17,8 @@ import (
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/probation"
-	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/meshd/workloads/summary"
 )
 
@@ -33,7 +33,7 @@ const (
 type localInstance struct {
 	slot     uint16
 	digest   uint64
-	actual   reconcile.Actual // valid if reported
+	actual   runstate.Actual // valid if reported
 	reported bool
 	spec     *workload.Spec // of actual; never nil
 	crashes  summary.Crashes
@@ -69,11 +69,11 @@ type localInstance struct {
 }
 
 // exists reports whether the host has the instance. A denial is only a report.
-func (l *localInstance) exists() bool { return l.reported && l.actual.State != reconcile.Denied }
+func (l *localInstance) exists() bool { return l.reported && l.actual.State != runstate.Denied }
 
 // awaitsData reports whether the instance waits for an operator to fill or import a volume, which has no deadline.
 func (l *localInstance) awaitsData() bool {
-	return l.exists() && l.actual.State == reconcile.Starting && l.actual.AwaitsData
+	return l.exists() && l.actual.State == runstate.Starting && l.actual.AwaitsData
 }
 
 func (v *workloadView) searchLocal(slot uint16, digest uint64) (int, bool) {
@@ -116,9 +116,9 @@ type supervisor struct {
 }
 
 // takesTraffic reports whether a local instance is ready and has not announced its stop.
-func (sv *supervisor) takesTraffic(actual *reconcile.Actual) bool {
+func (sv *supervisor) takesTraffic(actual *runstate.Actual) bool {
 	view := sv.views.all[actual.Key]
-	if view == nil || actual.State != reconcile.Ready {
+	if view == nil || actual.State != runstate.Ready {
 		return false
 	}
 
@@ -132,7 +132,7 @@ func (sv *supervisor) takesTraffic(actual *reconcile.Actual) bool {
 
 // noteActual files a report from runnerd under its workload, which it queues and returns. It returns nil if the report
 // names no workload.
-func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
+func (sv *supervisor) noteActual(actual runstate.Actual) *workloadView {
 	if !schema.IsWorkload([]byte(actual.Key)) {
 		return nil
 	}
@@ -153,9 +153,9 @@ func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 	// The host counts an exited instance until its removal is complete, and a start may be waiting for that; see
 	// makeRoom.
 	_, hadExited := sv.runner.exited[actual.ID]
-	if actual.State == reconcile.Exited {
+	if actual.State == runstate.Exited {
 		sv.runner.exited[actual.ID] = struct{}{}
-	} else if hadExited && actual.State != reconcile.Stopping {
+	} else if hadExited && actual.State != runstate.Stopping {
 		delete(sv.runner.exited, actual.ID)
 		sv.queue.enqueueAll(sv.views.crowded)
 	}
@@ -165,7 +165,7 @@ func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 }
 
 // setReport stores runnerd's latest report about the instance, and ends the command that it answers.
-func (l *localInstance) setReport(actual reconcile.Actual) {
+func (l *localInstance) setReport(actual runstate.Actual) {
 	if !l.reported { // the spec of an instance never changes, so it is decoded once
 		if spec, err := workload.Decode(actual.Spec); err == nil {
 			l.spec = spec
@@ -173,14 +173,14 @@ func (l *localInstance) setReport(actual reconcile.Actual) {
 	}
 
 	// Any report answers a start, but only Gone answers a stop.
-	if l.starting || actual.State == reconcile.Gone {
+	if l.starting || actual.State == runstate.Gone {
 		l.starting = false
 		l.raw = nil
 		l.asked = 0
 	}
 
 	l.actual = actual
-	l.reported = actual.State != reconcile.Gone
+	l.reported = actual.State != runstate.Gone
 	if !l.exists() {
 		// A later instance with the same identity begins afresh.
 		l.stopping = false
@@ -260,10 +260,10 @@ func publishOrder(i *schema.EndpointInstance) int {
 
 func (lc *localCell) wallSeconds() uint64 { return uint64(max(1, lc.host.Wall().Unix())) }
 
-var publishedStates = map[reconcile.State]schema.EndpointState{
-	reconcile.Ready: schema.EndpointReady, reconcile.Unready: schema.EndpointUnready,
-	reconcile.Stopping: schema.EndpointStopping, reconcile.Backoff: schema.EndpointBackoff,
-	reconcile.Exited: schema.EndpointExited,
+var publishedStates = map[runstate.State]schema.EndpointState{
+	runstate.Ready: schema.EndpointReady, runstate.Unready: schema.EndpointUnready,
+	runstate.Stopping: schema.EndpointStopping, runstate.Backoff: schema.EndpointBackoff,
+	runstate.Exited: schema.EndpointExited,
 }
 
 // follow updates one record from runnerd's report and from its timers.
@@ -357,7 +357,7 @@ func (sv *supervisor) followProbation(view *workloadView, record *schema.Endpoin
 func noteCompletion(record *schema.EndpointInstance, l *localInstance) {
 	// An instance that should always run has failed rather than finished, and so has one that is still tentative.
 	mayFinish := l.spec.Restart != workload.RestartAlways && !record.Tentative
-	if l.actual.State == reconcile.Exited && mayFinish {
+	if l.actual.State == runstate.Exited && mayFinish {
 		record.Finished = true
 		record.Current = true
 		record.ExitCode = l.actual.ExitCode
@@ -405,11 +405,11 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 		record.Reason = actual.Reason
 	case record.Fetching:
 		record.Reason = reasonFetching
-	case actual.State == reconcile.Backoff:
+	case actual.State == runstate.Backoff:
 		record.Reason = exitReason(actual)
-	case actual.State == reconcile.Exited:
+	case actual.State == runstate.Exited:
 		record.Reason = actual.Reason
-	case actual.State == reconcile.Starting || actual.State == reconcile.Unready || actual.State == reconcile.Ready:
+	case actual.State == runstate.Starting || actual.State == runstate.Unready || actual.State == runstate.Ready:
 		record.Reason = actual.Reason // for a ready instance, a limit that it has hit
 		record.Finished = false       // an instance that runs again is no longer finished
 	case !record.Finished:
@@ -419,7 +419,7 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 }
 
 // exitReason returns the exit reason of an instance that will be restarted.
-func exitReason(actual *reconcile.Actual) string {
+func exitReason(actual *runstate.Actual) string {
 	if actual.Reason == "" {
 		return fmt.Sprintf("exited with exit code %d", actual.ExitCode)
 	}
@@ -427,11 +427,11 @@ func exitReason(actual *reconcile.Actual) string {
 }
 
 // graceOf returns the stop grace period of an instance.
-func graceOf(actual *reconcile.Actual) time.Duration {
+func graceOf(actual *runstate.Actual) time.Duration {
 	if spec, err := workload.Decode(actual.Spec); err == nil && actual.Grace == 0 && spec.StopGraceSeconds != 0 {
 		return time.Duration(spec.StopGraceSeconds) * time.Second
 	}
-	return cmp.Or(actual.Grace, reconcile.GraceDefault)
+	return cmp.Or(actual.Grace, runstate.GraceDefault)
 }
 
 // command sends runnerd the outstanding commands for a workload's instances, and repeats those without an answer.
@@ -443,11 +443,11 @@ func (sv *supervisor) command(view *workloadView) {
 			continue
 		}
 
-		sentRecently := l.asked != 0 && !sv.elapsed(view, l.asked, reconcile.RepeatInterval)
+		sentRecently := l.asked != 0 && !sv.elapsed(view, l.asked, runstate.RepeatInterval)
 		if sentRecently {
 			continue
 		}
-		if action.Kind == reconcile.Start {
+		if action.Kind == runstate.Start {
 			isFilled := sv.secrets.fillEnvironment(&action)
 			if !isFilled {
 				sv.views.bodiless.add(view) // it is queued again when secrets and files arrive
@@ -457,47 +457,47 @@ func (sv *supervisor) command(view *workloadView) {
 		if sv.send(view, action) {
 			l.asked, l.routePorts = sv.host.Now(), action.RoutePorts
 			l.resetsBackoff = false
-			sv.wakeAt(view, l.asked.Add(reconcile.RepeatInterval))
+			sv.wakeAt(view, l.asked.Add(runstate.RepeatInterval))
 		}
 	}
 }
 
 // actionFor returns the command that runnerd should get for an instance now, if there is one.
-func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action reconcile.Action, isDue bool) {
-	action = reconcile.Action{ID: reconcile.InstanceID{KeyHash: view.hash, Slot: l.slot, Digest: l.digest}, Key: view.key}
+func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action runstate.Action, isDue bool) {
+	action = runstate.Action{ID: runstate.InstanceID{KeyHash: view.hash, Slot: l.slot, Digest: l.digest}, Key: view.key}
 	if l.reported {
 		action.ID = l.actual.ID // the key hash differs if the instance is from before a join
 	}
 
 	// runnerd lists a denied instance until a stop dismisses it. That is safe once the cell can publish the denial.
-	denied := l.reported && l.actual.State == reconcile.Denied
+	denied := l.reported && l.actual.State == runstate.Denied
 	dismiss := denied && sv.cells.mode.authoritative && !sv.cells.mode.booting
 	isShuttingDown := l.reported && l.actual.AwaitsWithdrawal
 	mustStop := l.stopping || isShuttingDown
 	switch {
-	case l.reported && l.actual.State == reconcile.Stopping && !isShuttingDown:
+	case l.reported && l.actual.State == runstate.Stopping && !isShuttingDown:
 		return action, false // runnerd is stopping it already
 	case mustStop && sv.awaitsClients(view, l):
 		return action, false
 	case mustStop || dismiss:
-		action.Kind, action.Grace = reconcile.Stop, graceOf(&l.actual)
+		action.Kind, action.Grace = runstate.Stop, graceOf(&l.actual)
 	case l.starting && (l.unrecorded || !sv.elapsed(view, l.notBefore, 0)):
 		return action, false // the disk and the peers must learn of its revision first; see writeAhead
 	case l.starting && sv.makeRoom(view, l):
-		action.Kind, action.Spec = reconcile.Start, l.raw
+		action.Kind, action.Spec = runstate.Start, l.raw
 	case l.exists() && l.actual.NeedsEnvironment && view.spec != nil:
 		// runnerd keeps secrets only in memory, and needs them again before it can restart the instance. It does not
 		// get those of a deleted or unreadable workload.
-		action.Kind, action.Spec = reconcile.Start, l.actual.Spec
+		action.Kind, action.Spec = runstate.Start, l.actual.Spec
 	case l.isWarmingUp() && view.spec != nil && !slices.Equal(l.routePorts, sv.routePorts(view, l)):
-		action.Kind, action.Spec = reconcile.Start, l.actual.Spec // a corrected route must not need a new instance
+		action.Kind, action.Spec = runstate.Start, l.actual.Spec // a corrected route must not need a new instance
 	case l.resetsBackoff && view.spec != nil:
-		action.Kind, action.Spec = reconcile.Start, l.actual.Spec
+		action.Kind, action.Spec = runstate.Start, l.actual.Spec
 	default:
 		return action, false
 	}
 
-	if action.Kind == reconcile.Start {
+	if action.Kind == runstate.Start {
 		action.RoutePorts = sv.routePorts(view, l)
 		action.ResetBackoff = l.resetsBackoff
 	}
@@ -506,7 +506,7 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 }
 
 // send hands an action to runnerd. If runnerd cannot take it, the workload is tried again soon.
-func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
+func (sv *supervisor) send(view *workloadView, action runstate.Action) bool {
 	isSent := false
 	if sv.helper != nil {
 		isSent = sv.helper.Do(action)
@@ -518,7 +518,7 @@ func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
 	}
 
 	sv.actions++
-	if action.Kind == reconcile.Prepare {
+	if action.Kind == runstate.Prepare {
 		sv.host.Log(controller.LevelInfo, "prefetching a revision", "workload", view.name, "revision", hex64(action.ID.Digest))
 	}
 
@@ -537,7 +537,7 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 	free := true
 
 	// Finished instances are kept for their logs as long as they fit beside the new one. The others are evicted.
-	for _, id := range slices.SortedFunc(maps.Keys(sv.runner.exited), reconcile.InstanceID.Compare) {
+	for _, id := range slices.SortedFunc(maps.Keys(sv.runner.exited), runstate.InstanceID.Compare) {
 		other := sv.views.ensure(sv.runner.actual[id].Key)
 		l := other.localOf(id.Slot, id.Digest)
 		if l.spec.Restart == workload.RestartAlways {

@@ -29,7 +29,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Config connects the orchestrator to runnerd.
@@ -89,7 +89,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	// The state that this cell has observed.
 	o.runner = runnerState{
 		localCell: local, launched: config.RunnerExpected, rebooted: config.Rebooted,
-		actual: make(map[reconcile.InstanceID]reconcile.Actual),
+		actual: make(map[runstate.InstanceID]runstate.Actual),
 	}
 	o.views = views{localCell: local}
 	o.cells = cells{
@@ -200,7 +200,7 @@ func (o *Orchestrator) Reset() {
 	o.evacuation.reset()
 	o.cells.reset()
 
-	o.runner.exited = make(map[reconcile.InstanceID]struct{})
+	o.runner.exited = make(map[runstate.InstanceID]struct{})
 
 	// The instances keep running, so the new views must know them.
 	for _, actual := range o.runner.actualSorted() {

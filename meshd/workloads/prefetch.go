@@ -12,8 +12,8 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // purpose is the reason to prefetch an image or module.
@@ -77,7 +77,7 @@ func (ps *prefetches) reset() {
 
 // prefetch is the state of one instance's prefetch.
 type prefetch struct {
-	id      reconcile.InstanceID
+	id      runstate.InstanceID
 	purpose purpose
 	needed  bool // by the latest decision
 	updates bool // its replica moves here in order to get this revision
@@ -148,7 +148,7 @@ func (ps *prefetches) prefetch(view *workloadView) {
 func (ps *prefetches) need(view *workloadView, slot uint16, digest uint64, why purpose) *prefetch {
 	p := view.findPrefetch(slot, digest)
 	if p == nil {
-		p = &prefetch{id: reconcile.InstanceID{KeyHash: view.hash, Slot: slot, Digest: digest}, since: ps.host.Now()}
+		p = &prefetch{id: runstate.InstanceID{KeyHash: view.hash, Slot: slot, Digest: digest}, since: ps.host.Now()}
 		view.prefetches = append(view.prefetches, p)
 		ps.count++
 	}
@@ -222,12 +222,12 @@ func (ps *prefetches) request(view *workloadView, p *prefetch) {
 	}
 
 	overFailoverLimit := p.purpose == forFailover && failovers >= failoverPrefetchesMax
-	if len(ps.outstanding) >= reconcile.PreparesMax || overFailoverLimit {
+	if len(ps.outstanding) >= runstate.PreparesMax || overFailoverLimit {
 		ps.waiting.add(view)
 		return
 	}
 
-	action := reconcile.Action{Kind: reconcile.Prepare, ID: p.id, Key: view.key, Spec: ps.views.rawOf(view, p.id.Digest)}
+	action := runstate.Action{Kind: runstate.Prepare, ID: p.id, Key: view.key, Spec: ps.views.rawOf(view, p.id.Digest)}
 	action.StartsSoon = p.purpose != forFailover
 
 	// A failover candidate gets no secrets. An update or a move does, so that host policy can check them.
@@ -249,7 +249,7 @@ func (ps *prefetches) withdraw(view *workloadView, p *prefetch) bool {
 
 	// An instance that has started has taken over the request, so runnerd has nothing to withdraw.
 	used := instance != nil && instance.Exists()
-	if p.tried && !used && !ps.supervisor.send(view, reconcile.Action{Kind: reconcile.Withdraw, ID: p.id}) {
+	if p.tried && !used && !ps.supervisor.send(view, runstate.Action{Kind: runstate.Withdraw, ID: p.id}) {
 		return false
 	}
 
@@ -269,7 +269,7 @@ func (ps *prefetches) withdrawAll() {
 }
 
 // prefetchAnswered ends the outstanding request for an instance, if there is one.
-func (ps *prefetches) prefetchAnswered(view *workloadView, id reconcile.InstanceID) {
+func (ps *prefetches) prefetchAnswered(view *workloadView, id runstate.InstanceID) {
 	if p := view.findPrefetch(id.Slot, id.Digest); p != nil {
 		ps.endRequest(p)
 	}
@@ -357,7 +357,7 @@ func (ps *prefetches) retryFailed() {
 }
 
 // lookupPrefetch returns the prefetch of an instance, or nil.
-func (ps *prefetches) lookupPrefetch(id reconcile.InstanceID) (*workloadView, *prefetch) {
+func (ps *prefetches) lookupPrefetch(id runstate.InstanceID) (*workloadView, *prefetch) {
 	for p, view := range ps.outstanding {
 		if p.id == id {
 			return view, p
@@ -375,7 +375,7 @@ func (ps *prefetches) lookupPrefetch(id reconcile.InstanceID) (*workloadView, *p
 
 // HelperPrepared records the result of a Prepare action; failure is empty on success. A failure after a success means
 // that the image was removed. Other unexpected results are ignored.
-func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
+func (o *Orchestrator) HelperPrepared(id runstate.InstanceID, failure string) {
 	view, p := o.prefetches.lookupPrefetch(id)
 	if p == nil {
 		return

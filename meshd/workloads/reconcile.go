@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 const (
@@ -160,7 +160,7 @@ func (rc *reconciler) recordLasting(view *workloadView) {
 
 	// A run that a reboot has ended has no instance; see endLostRun. It must not start again once this cell is forgotten.
 	for cell, record := range view.instances() {
-		isLostRun := record.Finished && record.State == schema.EndpointStopped && record.ExitCode == reconcile.ExitUnknown
+		isLostRun := record.Finished && record.State == schema.EndpointStopped && record.ExitCode == runstate.ExitUnknown
 		if cell == rc.self && isLostRun && record.Digest == view.digest {
 			rc.archive.keep(view, record, withoutVolumes)
 		}
@@ -450,11 +450,11 @@ func (rc *reconciler) awaitsFormerUser(view *workloadView, slot uint16) bool {
 		}
 
 		for _, l := range other.local {
-			runs := l.exists() && l.actual.State != reconcile.Exited
+			runs := l.exists() && l.actual.State != runstate.Exited
 			shares := l.slot == slot && len(l.spec.Volumes) > 0 && l.spec.GroupName(other.key) == view.group
 
 			// The name of a deleted workload may have been applied again, without these volumes.
-			isLeaving := isDeleted || (l.actual.State == reconcile.Stopping && other.group != view.group)
+			isLeaving := isDeleted || (l.actual.State == runstate.Stopping && other.group != view.group)
 			mayBeFormer := isLeaving || view.settling(rc.host.Now())
 			if runs && shares && mayBeFormer {
 				return true

@@ -11,8 +11,8 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/meshd/workloads/summary"
 )
 
@@ -156,7 +156,7 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 		record.Failed = false
 	}
 
-	isFirstStart := actual.State == reconcile.Starting && actual.PID != 0 && actual.Restarts == 0
+	isFirstStart := actual.State == runstate.Starting && actual.PID != 0 && actual.Restarts == 0
 	if !rs.isUpdate(view, record) && (!isFirstStart || rs.isGood(view)) {
 		return
 	}
@@ -167,7 +167,7 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 		return
 	}
 
-	cannotLaunch := record.Tentative && !record.Proven && actual.ExitCode == reconcile.ExitUnknown
+	cannotLaunch := record.Tentative && !record.Proven && actual.ExitCode == runstate.ExitUnknown
 	if cannotLaunch && rs.triesElsewhere(view, reason) {
 		return
 	}
@@ -182,7 +182,7 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 
 // noteDeadline tells an operator who waits how long an instance that fails its health check has left.
 func (rs *rollouts) noteDeadline(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
-	if l.actual.State != reconcile.Starting || l.actual.PID == 0 || record.Reason == "" {
+	if l.actual.State != runstate.Starting || l.actual.PID == 0 || record.Reason == "" {
 		return
 	}
 

@@ -5,7 +5,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // routeWait is how long a revision that has been ready before waits for the ports of its routes. A route that was
@@ -41,7 +41,7 @@ func (sv *supervisor) routePorts(view *workloadView, l *localInstance) []uint16 
 
 // isWarmingUp reports whether the instance has a process that has not been ready yet.
 func (l *localInstance) isWarmingUp() bool {
-	return l.exists() && l.actual.State == reconcile.Starting && l.actual.PID != 0
+	return l.exists() && l.actual.State == runstate.Starting && l.actual.PID != 0
 }
 
 const withdrawalPoll = 10 * time.Millisecond
@@ -72,7 +72,7 @@ func (sv *supervisor) awaitsClients(view *workloadView, l *localInstance) bool {
 		return false
 	}
 
-	isServing := l.actual.State == reconcile.Ready || l.actual.AwaitsWithdrawal
+	isServing := l.actual.State == runstate.Ready || l.actual.AwaitsWithdrawal
 	isOverdue := l.state == schema.EndpointStopping && sv.host.Now().Sub(l.since) >= workload.WithdrawalMax
 	if !isServing || isOverdue {
 		return false

@@ -9,11 +9,11 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/controller/controllertest"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // routedInstance returns a cell's supervisor, and a workload with a route to port 3000 that has one instance there.
-func routedInstance(actual reconcile.Actual) (*controllertest.Host, *supervisor, *workloadView, *localInstance) {
+func routedInstance(actual runstate.Actual) (*controllertest.Host, *supervisor, *workloadView, *localInstance) {
 	host := controllertest.New(1)
 	view := &workloadView{spec: &workload.Spec{Ingress: []workload.Ingress{{Host: "example.com", Port: 3000}}}}
 	l := view.localOf(0, 0)
@@ -23,7 +23,7 @@ func routedInstance(actual reconcile.Actual) (*controllertest.Host, *supervisor,
 
 func TestAWrongRouteCannotKeepAProvenRevisionDown(t *testing.T) {
 	for isProven, want := range map[bool][]uint16{false: {3000}, true: nil} {
-		host, sv, view, l := routedInstance(reconcile.Actual{State: reconcile.Starting, PID: 7})
+		host, sv, view, l := routedInstance(runstate.Actual{State: runstate.Starting, PID: 7})
 		view.records = []*record{{cell: 1}}
 		view.records[0].Instances = []schema.EndpointInstance{{Proven: isProven}}
 		if got := sv.routePorts(view, l); len(got) != 1 {
@@ -38,9 +38,9 @@ func TestAWrongRouteCannotKeepAProvenRevisionDown(t *testing.T) {
 }
 
 func TestAStopWaitsForTheEdgesAndNoLonger(t *testing.T) {
-	for name, actual := range map[string]reconcile.Actual{
-		"update":   {State: reconcile.Ready},
-		"shutdown": {State: reconcile.Stopping, AwaitsWithdrawal: true},
+	for name, actual := range map[string]runstate.Actual{
+		"update":   {State: runstate.Ready},
+		"shutdown": {State: runstate.Stopping, AwaitsWithdrawal: true},
 	} {
 		host, sv, view, l := routedInstance(actual)
 		l.stopping, l.state = !actual.AwaitsWithdrawal, schema.EndpointStopping
@@ -48,7 +48,7 @@ func TestAStopWaitsForTheEdgesAndNoLonger(t *testing.T) {
 			host.Instant = l.since.Add(d)
 			sv.stillRoute = func(string, string, uint16, uint64) bool { return !isConfirmed }
 			action, isDue := sv.actionFor(view, l)
-			return isDue && action.Kind == reconcile.Stop
+			return isDue && action.Kind == runstate.Stop
 		}
 
 		if !stopsAfter(0, true) {

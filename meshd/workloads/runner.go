@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // runnerState tracks runnerd and the local instances.
@@ -20,18 +20,18 @@ type runnerState struct {
 	launched  bool // see Config.RunnerExpected
 	connected bool
 	hello     HelperHello
-	known     bool                                      // a Hello was seen in this run
-	listed    bool                                      // the list of instances is complete
-	actual    map[reconcile.InstanceID]reconcile.Actual // instances that exist here
-	unlisted  map[reconcile.InstanceID]struct{}         // known before this connection but not yet listed on it
-	exited    map[reconcile.InstanceID]struct{}         // have exited for good, but count against the host's limits
-	adopted   bool                                      // a listing was seen, so this cell's records follow runnerd
-	retry     bool                                      // host policy may have changed, so the denials must be withdrawn
-	away      clock.Instant                             // when runnerd disconnected or stopped responding
-	silent    bool                                      // connected but unresponsive
-	marked    bool                                      // the contact reports runnerd as down
-	ranBefore bool                                      // the restored state lists local instances
-	rebooted  bool                                      // see Config.Rebooted
+	known     bool                                    // a Hello was seen in this run
+	listed    bool                                    // the list of instances is complete
+	actual    map[runstate.InstanceID]runstate.Actual // instances that exist here
+	unlisted  map[runstate.InstanceID]struct{}        // known before this connection but not yet listed on it
+	exited    map[runstate.InstanceID]struct{}        // have exited for good, but count against the host's limits
+	adopted   bool                                    // a listing was seen, so this cell's records follow runnerd
+	retry     bool                                    // host policy may have changed, so the denials must be withdrawn
+	away      clock.Instant                           // when runnerd disconnected or stopped responding
+	silent    bool                                    // connected but unresponsive
+	marked    bool                                    // the contact reports runnerd as down
+	ranBefore bool                                    // the restored state lists local instances
+	rebooted  bool                                    // see Config.Rebooted
 
 	isShuttingDown bool // runnerd is stopping all instances; only the next runnerd starts any
 
@@ -56,7 +56,7 @@ func (o *Orchestrator) HelperHello(hello HelperHello) {
 	o.runner.silent = false
 	o.runner.hello = hello
 
-	o.runner.unlisted = make(map[reconcile.InstanceID]struct{}, len(o.runner.actual))
+	o.runner.unlisted = make(map[runstate.InstanceID]struct{}, len(o.runner.actual))
 	for id := range o.runner.actual {
 		o.runner.unlisted[id] = struct{}{}
 	}
@@ -67,7 +67,7 @@ func (o *Orchestrator) HelperHello(hello HelperHello) {
 }
 
 // HelperInstance reports one instance.
-func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
+func (o *Orchestrator) HelperInstance(actual runstate.Actual) {
 	if actual.AwaitsWithdrawal && !o.runner.isShuttingDown {
 		o.runner.isShuttingDown = true
 		o.host.Readvertise()
@@ -76,7 +76,7 @@ func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 
 	delete(o.runner.unlisted, actual.ID)
 	known, isKnown := o.runner.actual[actual.ID]
-	if actual.State == reconcile.Gone {
+	if actual.State == runstate.Gone {
 		actual.Key = cmp.Or(actual.Key, known.Key)
 		if actual.Key == "" {
 			// runnerd answers a Stop for an instance that it never had, and knows only the hash of its key.
@@ -94,7 +94,7 @@ func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 		return
 	}
 
-	if actual.State == reconcile.Denied {
+	if actual.State == runstate.Denied {
 		// A denial is also how runnerd refuses a prefetch.
 		o.denials.deny(view, actual.ID.Digest, actual.Reason)
 		o.prefetches.prefetchAnswered(view, actual.ID)
@@ -106,8 +106,8 @@ func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 
 // HelperListing ends the list of instances that follows a Hello.
 func (o *Orchestrator) HelperListing() {
-	for _, id := range slices.SortedFunc(maps.Keys(o.runner.unlisted), reconcile.InstanceID.Compare) {
-		o.HelperInstance(reconcile.Actual{ID: id, State: reconcile.Gone})
+	for _, id := range slices.SortedFunc(maps.Keys(o.runner.unlisted), runstate.InstanceID.Compare) {
+		o.HelperInstance(runstate.Actual{ID: id, State: runstate.Gone})
 	}
 
 	o.runner.unlisted = nil
@@ -123,7 +123,7 @@ func (o *Orchestrator) HelperListing() {
 }
 
 // Instances returns the local instances of a workload in a deterministic order.
-func (o *Orchestrator) Instances(key string) (list []reconcile.Actual) {
+func (o *Orchestrator) Instances(key string) (list []runstate.Actual) {
 	if view := o.views.all[key]; view != nil {
 		for _, local := range view.local {
 			if local.reported {
@@ -170,18 +170,18 @@ func (r *runnerState) works() bool { return r.connected && !r.silent }
 // displace the instances that have replaced them.
 func (r *runnerState) hostIsEmpty() bool { return r.rebooted && !r.known }
 
-func (r *runnerState) actualSorted() []reconcile.Actual {
-	list := make([]reconcile.Actual, 0, len(r.actual))
+func (r *runnerState) actualSorted() []runstate.Actual {
+	list := make([]runstate.Actual, 0, len(r.actual))
 	for _, actual := range r.actual {
 		list = append(list, actual)
 	}
-	slices.SortFunc(list, func(a, b reconcile.Actual) int { return a.ID.Compare(b.ID) })
+	slices.SortFunc(list, func(a, b runstate.Actual) int { return a.ID.Compare(b.ID) })
 	return list
 }
 
 // Helper sends actions to runnerd. Do returns false if the ring is full or disconnected; the action is retried later.
 type Helper interface {
-	Do(action reconcile.Action) bool
+	Do(action runstate.Action) bool
 }
 
 // HelperHello describes runnerd and its host.

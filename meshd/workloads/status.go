@@ -16,7 +16,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/meshd/workloads/summary"
 )
 
@@ -490,10 +490,10 @@ func describeLocal(info *api.InstanceInfo, view *workloadView, instance *schema.
 
 	actual := &view.local[at].actual
 	info.PID, info.Reason, info.OOMKills = int(actual.PID), actual.Reason, int(actual.OOMKills)
-	if info.Reason == "" && (actual.State == reconcile.Backoff || actual.State == reconcile.Exited) {
+	if info.Reason == "" && (actual.State == runstate.Backoff || actual.State == runstate.Exited) {
 		info.Reason = exitReason(actual)
 	}
-	if actual.State == reconcile.Exited {
+	if actual.State == runstate.Exited {
 		info.Reason += summary.TextNoRestart
 	}
 }

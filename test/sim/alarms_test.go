@@ -12,7 +12,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // expectAlarms checks that every running cell shows exactly the alarms with the given codes.
@@ -286,7 +286,7 @@ func TestAlarms_MovingACrashingServiceIsNoRecovery(t *testing.T) {
 	// With a growing pause between its restarts, the instance is eventually tried on another cell.
 	first := s.hosts("spread.web")[0]
 	instance := first.host.sorted()[0]
-	instance.state = reconcile.Backoff
+	instance.state = runstate.Backoff
 	instance.restarts++
 	first.host.report(instance)
 	s.pass(30 * time.Second)

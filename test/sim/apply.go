@@ -9,7 +9,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Spec encodes a process workload for scenarios.
@@ -91,7 +91,7 @@ func (w *World) Apply(f Fault) {
 		n.host.leave()
 		w.After(f.For, n.host.comeBack)
 	case Exit:
-		codes := []int32{0, 1, reconcile.ExitUnknown}
+		codes := []int32{0, 1, runstate.ExitUnknown}
 		n.host.exit(int(w.random.Uint32()>>1), codes[w.random.IntN(len(codes))])
 	case Spoof:
 		w.spoof(n, f.For)

@@ -8,7 +8,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // checkCapacity verifies that a cell starts only what its machine is suited to and has room for.
@@ -21,9 +21,9 @@ func frozen(n *Node, key string) bool {
 }
 
 // overcommits checks a start against the host's running instances.
-func (w *World) overcommits(n *Node, action reconcile.Action) error {
+func (w *World) overcommits(n *Node, action runstate.Action) error {
 	spec, err := workload.Decode(action.Spec)
-	if action.Kind != reconcile.Start || err != nil || n.host.instances[action.ID] != nil {
+	if action.Kind != runstate.Start || err != nil || n.host.instances[action.ID] != nil {
 		return nil
 	}
 	if spec.MemoryMiB > 0 || len(spec.Ports) > 0 {
@@ -36,7 +36,7 @@ func (w *World) overcommits(n *Node, action reconcile.Action) error {
 	if !ok && why != "policy" && !w.exempt(!published, "CAPACITY, the cell has just booted") {
 		return fmt.Errorf("n%d starts %s, although its %s does not match", n.Index, action.Key, why)
 	}
-	if err := n.room(spec, func(i *instance) bool { return i.state != reconcile.Exited }); err != nil {
+	if err := n.room(spec, func(i *instance) bool { return i.state != runstate.Exited }); err != nil {
 		return fmt.Errorf("starting %s: %w", action.Key, err)
 	}
 
@@ -45,7 +45,7 @@ func (w *World) overcommits(n *Node, action reconcile.Action) error {
 
 // checkDrains verifies that a cell starts nothing new once it knows that it is drained.
 func checkDrains() *Checker {
-	return &Checker{Name: "DRAIN", Action: func(w *World, n *Node, action reconcile.Action) error {
+	return &Checker{Name: "DRAIN", Action: func(w *World, n *Node, action runstate.Action) error {
 		register, found := n.desired().Get([]byte(schema.DrainKey(n.cell.Self())))
 		if !found || register.Absent() {
 			return nil
@@ -56,7 +56,7 @@ func checkDrains() *Checker {
 		}
 
 		w.examined("DRAIN")
-		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil && !w.exempt(n.isPinned(action), "DRAIN, the replica cannot move") {
+		if action.Kind == runstate.Start && n.host.instances[action.ID] == nil && !w.exempt(n.isPinned(action), "DRAIN, the replica cannot move") {
 			return fmt.Errorf("n%d starts %s although it is drained", n.Index, action.Key)
 		}
 
@@ -65,7 +65,7 @@ func checkDrains() *Checker {
 }
 
 // isPinned reports whether a start restores a replica that cannot move, because of its volumes or a conflict.
-func (n *Node) isPinned(action reconcile.Action) bool {
+func (n *Node) isPinned(action runstate.Action) bool {
 	spec, err := workload.Decode(action.Spec)
 	return err == nil && (len(spec.Volumes) > 0 || frozen(n, action.Key))
 }

@@ -7,7 +7,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Checker verifies one rule. Any hook may be nil, and an error ends the run.
@@ -18,7 +18,7 @@ type Checker struct {
 	// Step follows every input to a cell.
 	Step func(w *World, n *Node) error
 	// Action is called for every command that a cell sends to runnerd.
-	Action func(w *World, n *Node, action reconcile.Action) error
+	Action func(w *World, n *Node, action runstate.Action) error
 	// Decided is called for every step that a cell takes, with the previous state of the instance.
 	Decided func(w *World, n *Node, key string, before schema.EndpointState, step decide.Step) error
 	// Write is called when a cell logs a local write.
@@ -93,7 +93,7 @@ func (w *World) touched(n *Node) {
 	}
 }
 
-func (w *World) acting(n *Node, action reconcile.Action) {
+func (w *World) acting(n *Node, action runstate.Action) {
 	for _, check := range w.checks {
 		if check.Action != nil {
 			w.note(check, check.Action(w, n, action))

@@ -8,7 +8,7 @@ import (
 	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // This file has the lasting faults of a whole machine, and what its users see of them.
@@ -84,7 +84,7 @@ func (n *Node) ServingTo(client *Node, key string) uint64 {
 
 func (n *Node) serving(key string, counts func(*instance) bool) uint64 {
 	for _, i := range slices.Backward(n.world.started[key]) {
-		if i.state != reconcile.Ready || n.host.instances[i.id] != i || !counts(i) {
+		if i.state != runstate.Ready || n.host.instances[i.id] != i || !counts(i) {
 			continue
 		}
 		if len(i.runs.Volumes) == 0 || servesVolume(n, i.runs.VolumeGroup(key, i.id.Slot)) {
@@ -106,7 +106,7 @@ func (n *Node) WritesPromptly(group string) bool {
 
 // AwaitsRestart reports whether an instance of a workload on the machine is in its restart backoff.
 func (n *Node) AwaitsRestart(key string) bool {
-	return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == key && i.state == reconcile.Backoff })
+	return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == key && i.state == runstate.Backoff })
 }
 
 // HasWorked reports whether a revision of a job has succeeded, or one of a service has been started.

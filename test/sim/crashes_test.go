@@ -8,7 +8,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // startProvenProject returns the keys of a database and a web server that have passed their probation, and their machine.
@@ -72,7 +72,7 @@ func TestCrashes_EachHostIsTriedOnceADay(t *testing.T) {
 func TestCrashes_SomeFailuresMoveNothing(t *testing.T) {
 	type fault func(s site, db string, home *Node)
 	crashes := func(_ site, db string, home *Node) { crashOn(db, home) }
-	staysIn := func(state reconcile.State) fault {
+	staysIn := func(state runstate.State) fault {
 		return func(s site, db string, home *Node) {
 			i := s.started[db][0]
 			i.state, i.restarts = state, 2
@@ -85,8 +85,8 @@ func TestCrashes_SomeFailuresMoveNothing(t *testing.T) {
 		fault    fault
 	}{
 		"pinned":    {isPinned: true, fault: crashes},
-		"unhealthy": {fault: staysIn(reconcile.Unready)},
-		"starting":  {fault: staysIn(reconcile.Starting)},
+		"unhealthy": {fault: staysIn(runstate.Unready)},
+		"starting":  {fault: staysIn(runstate.Starting)},
 		"memory limit": {fault: func(s site, db string, home *Node) {
 			s.started[db][0].oomKills++
 			crashOn(db, home)

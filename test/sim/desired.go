@@ -12,7 +12,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // wanted is a workload's final desired state.
@@ -191,7 +191,7 @@ func (w *World) placedKey(one *wanted) error {
 
 	// A program that works has no excuse for hanging, although that stalls its rollout.
 	isStarting := slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool {
-		return i.state == reconcile.Starting && i.id.Digest == spec.InstanceDigest()
+		return i.state == runstate.Starting && i.id.Digest == spec.InstanceDigest()
 	})
 	isBroken := !works(spec.Image) && !finishes(spec)
 	isBad := isBroken || (one.stalled && !isStarting)
@@ -214,8 +214,8 @@ func (w *World) placedKey(one *wanted) error {
 		mayStay := ok || why == "policy" // policy is checked only at start
 		for _, i := range n.host.sorted() {
 			switch {
-			case i.id.KeyHash != one.hash || i.state == reconcile.Exited:
-			case i.id.Digest == digest && i.state == reconcile.Ready && mayStay:
+			case i.id.KeyHash != one.hash || i.state == runstate.Exited:
+			case i.id.Digest == digest && i.state == runstate.Ready && mayStay:
 				right++
 				isStranded = isStranded || !n.takesWork()
 			case works(i.runs.Image):
@@ -252,7 +252,7 @@ func (w *World) hasStarted(one *wanted) bool {
 		awaited := schema.WorkloadName(other.key) == one.spec.DependsOn[0].Name
 		relevant := awaited || other.key == one.key
 		if relevant && !other.frozen && slices.ContainsFunc(w.instancesOf(other.hash), func(i *instance) bool {
-			return i.id.Digest == other.spec.InstanceDigest() && i.state == reconcile.Ready
+			return i.id.Digest == other.spec.InstanceDigest() && i.state == runstate.Ready
 		}) {
 			return true
 		}
@@ -264,7 +264,7 @@ func (w *World) hasStarted(one *wanted) bool {
 // placedEverywhere checks a workload with one replica per cell.
 func (w *World) placedEverywhere(one *wanted) error {
 	for _, n := range w.nodes {
-		here := slices.DeleteFunc(n.host.sorted(), func(i *instance) bool { return i.id.KeyHash != one.hash || i.state == reconcile.Exited })
+		here := slices.DeleteFunc(n.host.sorted(), func(i *instance) bool { return i.id.KeyHash != one.hash || i.state == runstate.Exited })
 		if len(here) > 1 {
 			return fmt.Errorf("%s: n%d has %d instances", one.key, n.Index, len(here))
 		}
@@ -318,11 +318,11 @@ func (n *Node) couldRun(one *wanted) bool {
 	for _, i := range n.host.sorted() {
 		switch {
 		case i.id.KeyHash != one.hash:
-		case i.state == reconcile.Exited && spec.Job:
+		case i.state == runstate.Exited && spec.Job:
 		case i.id.Digest != spec.InstanceDigest():
 			outdated = i
 		case !spec.Oversubscribe:
-			return i.state != reconcile.Ready
+			return i.state != runstate.Ready
 		}
 	}
 
@@ -331,7 +331,7 @@ func (n *Node) couldRun(one *wanted) bool {
 	}
 
 	return n.room(spec, func(i *instance) bool {
-		return i != outdated && i.state != reconcile.Exited
+		return i != outdated && i.state != runstate.Exited
 	}) == nil && !n.awaitsVolume(one.key)
 }
 
@@ -430,7 +430,7 @@ func (n *Node) mayUseVolumes(one *wanted, slot uint16) bool {
 func (n *Node) hasReplicaDown(one *wanted) bool {
 	instances := n.world.instancesOf(one.hash)
 	for slot := range one.spec.Replicas {
-		if slices.ContainsFunc(instances, func(i *instance) bool { return i.id.Slot == slot && i.state == reconcile.Ready }) {
+		if slices.ContainsFunc(instances, func(i *instance) bool { return i.id.Slot == slot && i.state == runstate.Ready }) {
 			continue
 		}
 

@@ -12,7 +12,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // expectImages checks the programs of a workload's ready instances.
@@ -417,8 +417,8 @@ func TestUpdate_ScalingDownKeepsWhatWorks(t *testing.T) {
 
 // forbid fails the test if a program is started from now on.
 func (s site) forbid(image string) {
-	s.AddChecker(&Checker{Name: "forbidden", Action: func(_ *World, n *Node, a reconcile.Action) error {
-		if a.Kind == reconcile.Start && program(a.Spec) == image {
+	s.AddChecker(&Checker{Name: "forbidden", Action: func(_ *World, n *Node, a runstate.Action) error {
+		if a.Kind == runstate.Start && program(a.Spec) == image {
 			return fmt.Errorf("n%d starts %s", n.Index, image)
 		}
 		return nil

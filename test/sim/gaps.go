@@ -11,14 +11,14 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/gap"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // This file checks what the cells make of a service that is between two instances.
 
 // isReadyNow reports whether the instance's host still has it, and it is ready.
 func (i *instance) isReadyNow() bool {
-	return i.node.host.instances[i.id] == i && i.state == reconcile.Ready
+	return i.node.host.instances[i.id] == i && i.state == runstate.Ready
 }
 
 // lacksDependency reports whether the instance runs imageNeeds, and one of its dependencies has no ready instance.
@@ -32,7 +32,7 @@ func (i *instance) lacksDependency() bool {
 
 // watchDependencies makes a ready instance exit once it lacks a dependency.
 func (h *host) watchDependencies(i *instance) {
-	h.later(i, time.Second, reconcile.Ready, func() {
+	h.later(i, time.Second, runstate.Ready, func() {
 		if i.lacksDependency() {
 			h.ended(i, 1, time.Second)
 			return
@@ -102,7 +102,7 @@ func (g *gapWatch) check(n *Node, key string, spec *workload.Spec) error {
 	// Several replicas can take turns at being ready, and a volume can interrupt its instance.
 	isSimple := spec.Replicas == 1 && len(spec.Volumes) == 0
 	isOtherProgram := func(i *instance) bool {
-		return !isProgram(i.runs.Image, imageFades) || i.exitCode == reconcile.ExitUnknown
+		return !isProgram(i.runs.Image, imageFades) || i.exitCode == runstate.ExitUnknown
 	}
 	if opened > before && isSimple && !slices.ContainsFunc(w.started[key], isOtherProgram) {
 		return fmt.Errorf("n%d opens another gap for %s, which keeps crashing", n.Index, key)
@@ -124,13 +124,13 @@ func checkBlame() *Checker {
 	return &Checker{Name: "BLAME", Action: b.act, Write: b.write, Every: time.Second, Periodic: b.observe}
 }
 
-func (b *blame) act(w *World, n *Node, action reconcile.Action) error {
-	if action.Kind == reconcile.Start || action.Kind == reconcile.Stop {
+func (b *blame) act(w *World, n *Node, action runstate.Action) error {
+	if action.Kind == runstate.Start || action.Kind == runstate.Stop {
 		b.changed = w.now
 	}
 
 	i := n.host.instances[action.ID]
-	if action.Kind != reconcile.Stop || i == nil || !i.isReadyNow() {
+	if action.Kind != runstate.Stop || i == nil || !i.isReadyNow() {
 		return nil
 	}
 
@@ -217,7 +217,7 @@ func (b *blame) observe(w *World) error {
 	b.changed = w.now
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
-			loops := isProgram(i.runs.Image, imageCrashes) && i.state == reconcile.Backoff && !i.runs.Job
+			loops := isProgram(i.runs.Image, imageCrashes) && i.state == runstate.Backoff && !i.runs.Job
 			if loops && !b.reported[schema.WorkloadName(i.key)] && n.specInEffect(i.key) != nil {
 				return fmt.Errorf("n%d never reports that %s keeps crashing", n.Index, i.key)
 			}

@@ -11,13 +11,13 @@ import (
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // host models runnerd and its instances. It survives a meshd restart but not a power loss.
 type host struct {
 	node      *Node
-	instances map[reconcile.InstanceID]*instance
+	instances map[runstate.InstanceID]*instance
 	slots     map[slotName]*instance // the latest instance that was started in each slot
 	nextPID   uint32
 	run       int
@@ -50,11 +50,11 @@ type host struct {
 }
 
 type instance struct {
-	id       reconcile.InstanceID
+	id       runstate.InstanceID
 	key      string
 	spec     []byte
 	runs     *workload.Spec // spec, decoded
-	state    reconcile.State
+	state    runstate.State
 	pid      uint32
 	exitCode int32
 	started  time.Duration
@@ -69,7 +69,7 @@ type instance struct {
 }
 
 func newHost(n *Node) *host {
-	return &host{node: n, instances: make(map[reconcile.InstanceID]*instance), StartDelay: 100 * time.Millisecond,
+	return &host{node: n, instances: make(map[runstate.InstanceID]*instance), StartDelay: 100 * time.Millisecond,
 		slots: make(map[slotName]*instance), Crashes: map[string]bool{},
 		Flags: defaultRuntimes, preparing: preparing{Fetch: prepareTime, here: make(map[string]bool)}}
 }
@@ -82,7 +82,7 @@ func (h *host) crash() {
 	h.run++
 	h.isReleasing = false
 	h.dropPreparing()
-	h.instances = make(map[reconcile.InstanceID]*instance)
+	h.instances = make(map[runstate.InstanceID]*instance)
 }
 
 // connect simulates the launcher connecting meshd to runnerd.
@@ -134,15 +134,15 @@ func (h *host) sorted() []*instance {
 	return list
 }
 
-func (h *host) actual(i *instance) reconcile.Actual {
+func (h *host) actual(i *instance) runstate.Actual {
 	reason := ""
-	isHanging := i.state == reconcile.Starting && i.runs != nil && isProgram(i.runs.Image, imageHangs)
+	isHanging := i.state == runstate.Starting && i.runs != nil && isProgram(i.runs.Image, imageHangs)
 	if isHanging && i.runs.Health.Kind == workload.HealthExec {
 		reason = "the health check fails"
 	}
 
-	return reconcile.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
-		Reason: reason, AwaitsWithdrawal: h.isReleasing && i.state == reconcile.Stopping,
+	return runstate.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
+		Reason: reason, AwaitsWithdrawal: h.isReleasing && i.state == runstate.Stopping,
 		Address: h.node.bpfd.address(i), OOMKills: i.oomKills,
 		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
 }
@@ -157,7 +157,7 @@ func (h *host) report(i *instance) {
 }
 
 // Do implements orchestrator.Helper. Its effects are deferred because the cell must not be reentered.
-func (h *host) Do(action reconcile.Action) bool {
+func (h *host) Do(action runstate.Action) bool {
 	if h.QueueSize > 0 && h.queued >= h.QueueSize {
 		return false
 	}
@@ -175,11 +175,11 @@ func (h *host) Do(action reconcile.Action) bool {
 		}
 
 		switch action.Kind {
-		case reconcile.Start:
+		case runstate.Start:
 			h.start(action)
-		case reconcile.Prepare:
+		case runstate.Prepare:
 			h.prepare(action)
-		case reconcile.Withdraw:
+		case runstate.Withdraw:
 			h.withdraw(action)
 		default:
 			h.stop(action)
@@ -189,14 +189,14 @@ func (h *host) Do(action reconcile.Action) bool {
 	return true
 }
 
-func (h *host) start(action reconcile.Action) {
-	if i := h.instances[action.ID]; i != nil && i.state != reconcile.Denied {
-		if i.state == reconcile.Starting {
+func (h *host) start(action runstate.Action) {
+	if i := h.instances[action.ID]; i != nil && i.state != runstate.Denied {
+		if i.state == runstate.Starting {
 			i.routePorts = action.RoutePorts
 		}
 		h.hand(i, action.Environment)
-		if action.ResetBackoff && i.state == reconcile.Backoff {
-			i.state = reconcile.Starting
+		if action.ResetBackoff && i.state == runstate.Backoff {
+			i.state = runstate.Starting
 			h.attempt(i, time.Second)
 		}
 		h.report(i)
@@ -213,7 +213,7 @@ func (h *host) start(action reconcile.Action) {
 
 	delete(h.held, action.ID) // the instance takes over its prefetch
 	h.nextPID++
-	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: reconcile.Starting,
+	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: runstate.Starting,
 		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil, routePorts: action.RoutePorts}
 	if reason := h.refusal(spec); reason != "" {
 		h.deny(i, reason)
@@ -231,20 +231,20 @@ func (h *host) start(action reconcile.Action) {
 
 func (h *host) deny(i *instance, reason string) {
 	delete(h.held, i.id)
-	i.state = reconcile.Denied
+	i.state = runstate.Denied
 	actual := h.actual(i)
 	actual.Reason = reason
 	h.node.world.Tracef("n%d refuses %s: %s", h.node.Index, i.key, reason)
 	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperInstance(actual) }) })
 }
 
-func (h *host) stop(action reconcile.Action) {
+func (h *host) stop(action runstate.Action) {
 	i := h.instances[action.ID]
 	if i == nil {
-		h.report(&instance{id: action.ID, state: reconcile.Gone}) // like runnerd, which cannot know the key
+		h.report(&instance{id: action.ID, state: runstate.Gone}) // like runnerd, which cannot know the key
 		return
 	}
-	if i.state == reconcile.Stopping {
+	if i.state == runstate.Stopping {
 		h.report(i)
 		return
 	}
@@ -252,9 +252,9 @@ func (h *host) stop(action reconcile.Action) {
 	h.Stops++
 	h.node.world.Tracef("n%d stops %s", h.node.Index, action.Key)
 	if i.runs != nil && strings.HasPrefix(bare(i.runs.Image), imageLingers) && i.hasProcess() {
-		i.state = reconcile.Stopping
+		i.state = runstate.Stopping
 		h.report(i)
-		h.later(i, action.Grace, reconcile.Stopping, func() { h.gone(i) })
+		h.later(i, action.Grace, runstate.Stopping, func() { h.gone(i) })
 		return
 	}
 
@@ -263,7 +263,7 @@ func (h *host) stop(action reconcile.Action) {
 
 func (h *host) gone(i *instance) {
 	delete(h.instances, i.id)
-	i.state = reconcile.Gone
+	i.state = runstate.Gone
 	h.report(i)
 }
 
@@ -293,7 +293,7 @@ func (h *host) exit(pick int, code int32) {
 	}
 
 	i := list[pick%len(list)]
-	if i.state != reconcile.Ready {
+	if i.state != runstate.Ready {
 		return
 	}
 

@@ -8,7 +8,7 @@ import (
 	"colloid.net/internal/workload"
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // hostPorts returns the instance's published ports.
@@ -33,7 +33,7 @@ func (i *instance) lacksEnvironment() bool {
 
 // holds reports whether the program has its ports open.
 func (i *instance) holds() bool {
-	return i.state == reconcile.Ready || i.state == reconcile.Unready || i.state == reconcile.Stopping
+	return i.state == runstate.Ready || i.state == runstate.Unready || i.state == runstate.Stopping
 }
 
 // uses reports whether the instance mounts the volumes of a group.
@@ -117,7 +117,7 @@ func (h *host) refusal(spec *workload.Spec) string {
 }
 
 // later calls a function after a delay, unless the instance has been removed or has changed state.
-func (h *host) later(i *instance, d time.Duration, state reconcile.State, do func()) {
+func (h *host) later(i *instance, d time.Duration, state runstate.State, do func()) {
 	run, restarts := h.run, i.restarts
 	h.node.world.After(d, func() {
 		isUnchanged := i.state == state && i.restarts == restarts
@@ -144,9 +144,9 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 		delay += warmStart
 	}
 
-	h.later(i, delay, reconcile.Starting, func() {
+	h.later(i, delay, runstate.Starting, func() {
 		if !h.canLaunch() {
-			h.ended(i, reconcile.ExitUnknown, pause)
+			h.ended(i, runstate.ExitUnknown, pause)
 			return
 		}
 
@@ -161,22 +161,22 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 		}
 
 		if slices.Contains(i.routePorts, h.ClosedPort) {
-			h.later(i, time.Second, reconcile.Starting, func() { h.attempt(i, pause) })
+			h.later(i, time.Second, runstate.Starting, func() { h.attempt(i, pause) })
 			return
 		}
 
-		i.state = reconcile.Ready
+		i.state = runstate.Ready
 		h.report(i)
 
 		switch {
 		case isProgram(image, imageNeeds):
 			h.watchDependencies(i)
 		case isProgram(image, imageFades):
-			h.later(i, fadesAfter, reconcile.Ready, func() { h.ended(i, 1, pause) })
+			h.later(i, fadesAfter, runstate.Ready, func() { h.ended(i, 1, pause) })
 		case isProgram(image, imageQuits):
-			h.later(i, quitsAfter, reconcile.Ready, func() { h.ended(i, 0, pause) })
+			h.later(i, quitsAfter, runstate.Ready, func() { h.ended(i, 0, pause) })
 		case isProgram(image, imageBatch):
-			h.later(i, batchTime, reconcile.Ready, func() { h.ended(i, 0, pause) })
+			h.later(i, batchTime, runstate.Ready, func() { h.ended(i, 0, pause) })
 		}
 	})
 }
@@ -189,23 +189,23 @@ func (h *host) ended(i *instance, code int32, pause time.Duration) {
 
 	i.exitCode = code
 	completed := code == 0 && i.runs.Restart == workload.RestartOnFailure
-	isInterrupted := code == reconcile.ExitUnknown && !i.runs.Job && h.canLaunch()
+	isInterrupted := code == runstate.ExitUnknown && !i.runs.Job && h.canLaunch()
 	if completed || (i.runs.Restart == workload.RestartNever && !isInterrupted) {
-		i.state = reconcile.Exited
+		i.state = runstate.Exited
 		h.report(i)
 		return
 	}
 
-	i.state = reconcile.Backoff
+	i.state = runstate.Backoff
 	i.restarts++
 	h.report(i)
 
-	h.later(i, pause, reconcile.Backoff, func() {
+	h.later(i, pause, runstate.Backoff, func() {
 		if i.lacksEnvironment() {
 			return
 		}
 
-		i.state = reconcile.Starting
+		i.state = runstate.Starting
 		h.report(i)
 		h.attempt(i, min(pause*5/2, backoffMax))
 	})
@@ -217,8 +217,8 @@ func (h *host) hand(i *instance, environment *workload.Environment) {
 		return
 	}
 	i.handed = true
-	if i.state == reconcile.Backoff {
-		i.state = reconcile.Starting
+	if i.state == runstate.Backoff {
+		i.state = runstate.Starting
 		h.attempt(i, time.Second)
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 func asJob(s *workload.Spec) { s.Job, s.Restart = true, workload.RestartNever }
@@ -19,8 +19,8 @@ func asJob(s *workload.Spec) { s.Job, s.Restart = true, workload.RestartNever }
 func (s site) finish(key string, code int32) {
 	for _, n := range s.nodes {
 		for _, i := range n.host.sorted() {
-			if i.key == key && i.state == reconcile.Ready {
-				i.state, i.exitCode = reconcile.Exited, code
+			if i.key == key && i.state == runstate.Ready {
+				i.state, i.exitCode = runstate.Exited, code
 				n.host.report(i)
 			}
 		}

@@ -16,7 +16,7 @@ import (
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Path prefixes of misbehaving programs.
@@ -233,8 +233,8 @@ func (w *World) undisturbed() bool {
 
 // checkEnvironments verifies that every instance starts with exactly its spec's environment.
 func checkEnvironments() *Checker {
-	return &Checker{Name: "ENVIRONMENT", Action: func(w *World, n *Node, action reconcile.Action) error {
-		if action.Kind != reconcile.Start {
+	return &Checker{Name: "ENVIRONMENT", Action: func(w *World, n *Node, action runstate.Action) error {
+		if action.Kind != runstate.Start {
 			return nil
 		}
 
@@ -252,7 +252,7 @@ func checkEnvironments() *Checker {
 
 // isNamed reports whether the action's environment matches digest. During a cluster change the key on disk differs, so
 // only its presence is checked.
-func isNamed(n *Node, digest [32]byte, action reconcile.Action) bool {
+func isNamed(n *Node, digest [32]byte, action runstate.Action) bool {
 	if action.Environment == nil || digest == [32]byte{} {
 		return action.Environment == nil && digest == [32]byte{}
 	}

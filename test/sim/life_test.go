@@ -10,14 +10,14 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // readyNow counts the instances of all machines that serve.
 func readyNow(w *World, image string) (n int) {
 	for _, m := range w.Nodes() {
 		for _, i := range m.host.sorted() {
-			if i.state == reconcile.Ready && (image == "" || program(i.spec) == image) {
+			if i.state == runstate.Ready && (image == "" || program(i.spec) == image) {
 				n++
 			}
 		}
@@ -167,7 +167,7 @@ func TestGoodRevisionIsNotRolledBack(t *testing.T) {
 		for _, n := range w.Nodes() {
 			for _, i := range n.host.sorted() {
 				if i.key == "spread.web" {
-					i.state, i.restarts = reconcile.Unready, i.restarts+1
+					i.state, i.restarts = runstate.Unready, i.restarts+1
 					n.host.report(i)
 				}
 			}
@@ -228,8 +228,8 @@ func TestReorderedArrival(t *testing.T) {
 		started := map[string]int{} // by content
 		digests := map[[32]byte]string{}
 
-		w.AddChecker(&Checker{Name: "content", Action: func(_ *World, n *Node, a reconcile.Action) error {
-			if a.Kind != reconcile.Start {
+		w.AddChecker(&Checker{Name: "content", Action: func(_ *World, n *Node, a runstate.Action) error {
+			if a.Kind != runstate.Start {
 				return nil
 			}
 
@@ -465,8 +465,8 @@ func TestMergeImportsEnvironments(t *testing.T) {
 
 	run(t, w, 10*time.Second)
 	got := map[string]int{}
-	w.AddChecker(&Checker{Name: "content", Action: func(_ *World, _ *Node, a reconcile.Action) error {
-		if a.Kind == reconcile.Start {
+	w.AddChecker(&Checker{Name: "content", Action: func(_ *World, _ *Node, a runstate.Action) error {
+		if a.Kind == runstate.Start {
 			got[a.Environment.Variables[0].Value]++
 		}
 		return nil

@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // settledInstance describes the circumstances in which an instance was found to be the only one of its replica.
@@ -37,8 +37,8 @@ func checkMovement() *Checker {
 			}
 			return nil
 		},
-		Action: func(w *World, n *Node, action reconcile.Action) error {
-			if action.Kind != reconcile.Stop {
+		Action: func(w *World, n *Node, action runstate.Action) error {
+			if action.Kind != runstate.Stop {
 				return nil
 			}
 
@@ -71,7 +71,7 @@ func checkMovement() *Checker {
 
 			age := w.now - mark.at
 			disturbed := n.QuietFor() < age || w.stormedWithin(age)
-			failed := i.state != reconcile.Ready || i.restarts != mark.restarts
+			failed := i.state != runstate.Ready || i.restarts != mark.restarts
 			askedToMove := n.emptied || w.rebalanced
 
 			hasReason := disturbed || failed || askedToMove
@@ -105,7 +105,7 @@ func (w *World) findSettled(settled map[*instance]settledInstance) {
 				alone := !slices.ContainsFunc(all, func(other *instance) bool { return other != i && other.id.Slot == i.id.Slot })
 				wanted := i.id.KeyHash == one.hash && i.id.Digest == one.spec.InstanceDigest() && i.id.Slot < one.spec.Replicas
 				wellPlaced := wanted && alone && suits
-				if wellPlaced && i.state == reconcile.Ready && w.now-i.started > togetherFor {
+				if wellPlaced && i.state == runstate.Ready && w.now-i.started > togetherFor {
 					settled[i] = settledInstance{w.now, one.dots, i.restarts}
 					w.examined("EXEC-3")
 				}

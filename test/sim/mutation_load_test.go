@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/volumes"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Mutation tests for the gossip, collection, move and capacity rules; see mutation_test.go.
@@ -161,9 +161,9 @@ func TestMoveCheckerFires(t *testing.T) {
 		}
 
 		for _, i := range n.host.sorted() {
-			if i.state == reconcile.Ready && !n.plans(i.key, i.id.Slot) {
+			if i.state == runstate.Ready && !n.plans(i.key, i.id.Slot) {
 				breaks = false
-				n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
+				n.host.Do(runstate.Action{Kind: runstate.Stop, ID: i.id, Key: i.key})
 			}
 		}
 
@@ -194,8 +194,8 @@ func demandingSpec(t *testing.T, memory uint32, port uint16) []byte {
 	return raw
 }
 
-func startOf(key string, hash uint64, spec []byte) reconcile.Action {
-	return reconcile.Action{Kind: reconcile.Start, Key: key, ID: reconcile.InstanceID{KeyHash: hash}, Spec: spec}
+func startOf(key string, hash uint64, spec []byte) runstate.Action {
+	return runstate.Action{Kind: runstate.Start, Key: key, ID: runstate.InstanceID{KeyHash: hash}, Spec: spec}
 }
 
 // Covers: F72.
@@ -334,8 +334,8 @@ func TestPrefetchCheckerFires(t *testing.T) {
 		if err != nil {
 			panic(err)
 		}
-		id := reconcile.InstanceID{KeyHash: n.cell.Store().Hash([]byte(key)), Digest: spec.InstanceDigest()}
-		n.host.Do(reconcile.Action{Kind: reconcile.Prepare, ID: id, Key: key, Spec: raw})
+		id := runstate.InstanceID{KeyHash: n.cell.Store().Hash([]byte(key)), Digest: spec.InstanceDigest()}
+		n.host.Do(runstate.Action{Kind: runstate.Prepare, ID: id, Key: key, Spec: raw})
 	}
 
 	shared := []Fault{{At: 15 * time.Second, Verb: Write, Key: "spread.web", Replicas: 2, Image: "registry.example/a"}}
@@ -356,7 +356,7 @@ func TestPrefetchCheckerFires(t *testing.T) {
 		},
 		"too many": func(w *World) {
 			n := w.failoverCandidateOf("spread.web")
-			n.host.line = make([]reconcile.Action, reconcile.PreparesMax)
+			n.host.line = make([]runstate.Action, runstate.PreparesMax)
 			prepare(n, "spread.web", spec)
 		},
 	} {
@@ -372,7 +372,7 @@ func TestPrefetchCheckerFires(t *testing.T) {
 		brokenIn(t, 3*time.Minute, nil, "PREFETCH", single, func(w *World) {
 			w.After(60*time.Second, func() {
 				for _, n := range w.Nodes() {
-					n.host.held = map[reconcile.InstanceID]string{{}: "spread.web"}
+					n.host.held = map[runstate.InstanceID]string{{}: "spread.web"}
 				}
 			})
 		})
@@ -398,7 +398,7 @@ func (s site) expectViolation(d time.Duration, rule, reason string) {
 }
 
 // misreport makes runnerd report a state that the latest instance of a workload does not have.
-func (n *Node) misreport(key string, state reconcile.State) {
+func (n *Node) misreport(key string, state runstate.State) {
 	lie := *n.host.slots[slotName{key, 0}]
 	lie.state = state
 	n.host.report(&lie)
@@ -411,7 +411,7 @@ func TestProbationCheckerFires(t *testing.T) {
 		s := newSite(t, 1, Machine{})
 		s.release("spread.web", first, time.Minute)
 		s.release("spread.web", imageHangs, 5*time.Second)
-		s.first().misreport("spread.web", reconcile.Ready)
+		s.first().misreport("spread.web", runstate.Ready)
 		s.expectViolation(time.Minute, "PROBATION", reason)
 	}
 }
@@ -420,13 +420,13 @@ func TestAttemptCheckerFires(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	s.release("job.a", "/bin/a", 5*time.Second, asJob)
-	s.first().misreport("job.a", reconcile.Exited)
+	s.first().misreport("job.a", runstate.Exited)
 	s.expectViolation(time.Minute, "ATTEMPT", "no attempt has exited")
 
 	s = newSite(t, 2, Machine{})
 	s.release("job.a", imageQuits, 2*time.Minute, asJob)
 	i := s.started["job.a"][0]
-	s.nodes[1-i.node.Index].host.Do(reconcile.Action{Kind: reconcile.Start, ID: i.id, Key: i.key, Spec: i.spec})
+	s.nodes[1-i.node.Index].host.Do(runstate.Action{Kind: runstate.Start, ID: i.id, Key: i.key, Spec: i.spec})
 	s.expectViolation(time.Second, "ATTEMPT", "has already run")
 
 	s = newSite(t, 1, Machine{})
@@ -442,7 +442,7 @@ func TestOrderCheckerFires(t *testing.T) {
 	s := newSite(t, 1, Machine{})
 	s.release("spread.worker", imageLingers, 15*time.Second, stopsFirst)
 	s.release("spread.worker", "/bin/b", 3*time.Second, stopsFirst)
-	s.first().misreport("spread.worker", reconcile.Gone)
+	s.first().misreport("spread.worker", runstate.Gone)
 	s.expectViolation(time.Minute, "ORDER", "has exited")
 
 	s = newSite(t, 1, Machine{})
@@ -450,7 +450,7 @@ func TestOrderCheckerFires(t *testing.T) {
 	s.release("stateful.old", imageLingers, 15*time.Second, withVolume, shared)
 	s.first().Delete("stateful.old")
 	s.release("stateful.new", "/bin/a", 3*time.Second, withVolume, shared)
-	s.first().misreport("stateful.old", reconcile.Gone)
+	s.first().misreport("stateful.old", runstate.Gone)
 	s.expectViolation(time.Minute, "ORDER", "still uses")
 }
 

@@ -17,7 +17,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Each test here deliberately violates one rule and checks that exactly that rule's checker fails.
@@ -66,7 +66,7 @@ func TestGapCheckerFires(t *testing.T) {
 	s.release("spread.db", imageHangs, 10*time.Second, asShopDatabase)
 
 	db := s.started["spread.db"][1] // becomes ready, and no cell notices
-	db.state, db.readySince = reconcile.Ready, s.now
+	db.state, db.readySince = runstate.Ready, s.now
 	s.expectViolation(time.Minute, "GAP", "which is ready")
 }
 
@@ -90,7 +90,7 @@ func TestConflictCheckerFires(t *testing.T) {
 		w.After(40*time.Second, func() { // a cell stops a frozen workload
 			for _, n := range w.nodes {
 				for _, i := range n.host.sorted() {
-					n.host.Do(reconcile.Action{Kind: reconcile.Stop, Key: i.key, ID: i.id})
+					n.host.Do(runstate.Action{Kind: runstate.Stop, Key: i.key, ID: i.id})
 				}
 			}
 		})
@@ -187,7 +187,7 @@ func TestBootCheckerFires(t *testing.T) {
 				if n.cell == nil {
 					t.Fatal("n1 is down")
 				}
-				n.host.Do(reconcile.Action{Kind: reconcile.Stop, Key: "spread.web"})
+				n.host.Do(runstate.Action{Kind: runstate.Stop, Key: "spread.web"})
 			})
 		})
 }
@@ -197,7 +197,7 @@ func TestSafe5CheckerFires(t *testing.T) {
 	t.Parallel()
 	broken(t, "SAFE-5", nil, func(w *World) {
 		hash := w.Node(0).cell.Store().Hash([]byte("stateful.db"))
-		start := reconcile.Action{Kind: reconcile.Start, Key: "stateful.db", ID: reconcile.InstanceID{KeyHash: hash}}
+		start := runstate.Action{Kind: runstate.Start, Key: "stateful.db", ID: runstate.InstanceID{KeyHash: hash}}
 		w.After(40*time.Second, func() {
 			w.Node(0).host.leave() // otherwise meshd would stop the extra instance
 			w.Node(0).host.instances[start.ID] = &instance{node: w.Node(0), id: start.ID, key: start.Key, started: w.now}
@@ -212,7 +212,7 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	for _, n := range w.Nodes()[:2] {
-		id := reconcile.InstanceID{KeyHash: n.cell.Store().Hash([]byte("stateful.db"))}
+		id := runstate.InstanceID{KeyHash: n.cell.Store().Hash([]byte("stateful.db"))}
 		n.host.instances[id] = &instance{id: id, key: "stateful.db", started: w.now}
 	}
 
@@ -359,7 +359,7 @@ func TestMinimalMoveCheckerFires(t *testing.T) {
 		w.After(2*time.Minute, func() {
 			n := w.runner(t, "spread.web")
 			i := n.host.sorted()[0]
-			n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
+			n.host.Do(runstate.Action{Kind: runstate.Stop, ID: i.id, Key: i.key})
 		})
 	})
 }
@@ -436,7 +436,7 @@ func TestHandoverCheckerFires(t *testing.T) {
 		w.After(90*time.Second, func() { // two cells stop serving instances at once
 			for _, n := range w.Nodes() {
 				for _, i := range n.host.sorted() {
-					n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
+					n.host.Do(runstate.Action{Kind: runstate.Stop, ID: i.id, Key: i.key})
 					delete(n.host.instances, i.id)
 				}
 			}
@@ -450,7 +450,7 @@ func TestEnvironmentCheckerFires(t *testing.T) {
 	broken(t, "ENVIRONMENT", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // a cell starts without the environment
 			raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", EnvironmentDigest: [32]byte{1}})
-			w.Node(0).host.Do(reconcile.Action{Kind: reconcile.Start, Key: "spread.web", Spec: raw})
+			w.Node(0).host.Do(runstate.Action{Kind: runstate.Start, Key: "spread.web", Spec: raw})
 		})
 	})
 }
@@ -466,7 +466,7 @@ func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 			n := w.Node(0)
 			start := func(digest [32]byte) {
 				raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", EnvironmentDigest: digest})
-				n.host.Do(reconcile.Action{Kind: reconcile.Start, Key: "spread.web", Spec: raw, Environment: e})
+				n.host.Do(runstate.Action{Kind: runstate.Start, Key: "spread.web", Spec: raw, Environment: e})
 			}
 
 			start(seal.EnvironmentDigest(n.disk.cluster.Key, "web", plain)) // this start is valid
@@ -493,7 +493,7 @@ func restingDatabase(t *testing.T, check *Checker, breaking func(d database)) st
 
 func (d database) stop() {
 	i := d.first.host.sorted()[0]
-	d.first.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
+	d.first.host.Do(runstate.Action{Kind: runstate.Stop, ID: i.id, Key: i.key})
 	_ = d.Run(5 * time.Second) // the caller looks at the failure
 }
 

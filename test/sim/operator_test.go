@@ -9,7 +9,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Routine operations must not look like a restore from backup: alternating writers, lock and unlock on different cells,
@@ -120,7 +120,7 @@ func TestLeaveStopsRemainingInstances(t *testing.T) {
 
 			took := until(t, w, time.Minute, "left", func() bool { return left != nil })
 			for _, i := range n.host.sorted() {
-				if i.state != reconcile.Gone {
+				if i.state != runstate.Gone {
 					t.Errorf("seed %d, %d cells: still %v after leaving", seed, cells, i.state)
 				}
 			}

@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/volumes/snapshot"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/volumed/blockd/store"
 )
 
@@ -119,7 +119,7 @@ func checkVolumes() *Checker {
 func (w *World) volumesWork(votersMin int) error {
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
-			if !i.runs.IsSync() || i.state != reconcile.Ready || !works(i.runs.Image) {
+			if !i.runs.IsSync() || i.state != runstate.Ready || !works(i.runs.Image) {
 				continue
 			}
 

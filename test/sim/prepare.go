@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // preparing models a host's sequential prefetch queue. Fetched images survive a power loss; queued requests do not.
@@ -26,8 +26,8 @@ type preparing struct {
 	Prepared int             // requests received
 	here     map[string]bool // images and modules on the disk
 	// held maps the requests that have not been withdrawn to their workloads. runnerd keeps their images.
-	held    map[reconcile.InstanceID]string
-	line    []reconcile.Action
+	held    map[runstate.InstanceID]string
+	line    []runstate.Action
 	busy    bool
 	fetched int // fetch attempts
 }
@@ -39,7 +39,7 @@ const fetchFailsOneIn = 5
 const prepareTime = 700 * time.Millisecond
 
 // prepare handles a prefetch request. It responds immediately if the image is cached.
-func (h *host) prepare(action reconcile.Action) {
+func (h *host) prepare(action runstate.Action) {
 	h.Prepared++
 	spec, err := workload.Decode(action.Spec)
 	if err != nil {
@@ -51,7 +51,7 @@ func (h *host) prepare(action reconcile.Action) {
 	}
 
 	if h.held == nil {
-		h.held = map[reconcile.InstanceID]string{}
+		h.held = map[runstate.InstanceID]string{}
 	}
 	h.held[action.ID] = action.Key
 
@@ -75,9 +75,9 @@ func (h *host) prepare(action reconcile.Action) {
 }
 
 // withdraw removes a queued request. One in progress still completes.
-func (h *host) withdraw(action reconcile.Action) {
+func (h *host) withdraw(action runstate.Action) {
 	delete(h.held, action.ID)
-	h.line = slices.DeleteFunc(h.line, func(a reconcile.Action) bool { return a.ID == action.ID })
+	h.line = slices.DeleteFunc(h.line, func(a runstate.Action) bool { return a.ID == action.ID })
 }
 
 // work starts the first queued prefetch.
@@ -121,7 +121,7 @@ func (h *host) work() {
 	})
 }
 
-func (h *host) answer(action reconcile.Action, failure string) {
+func (h *host) answer(action runstate.Action, failure string) {
 	if !h.away {
 		h.node.input(func(now clock.Instant) {
 			h.node.cell.Do(now, func() { h.node.Orchestrator().HelperPrepared(action.ID, failure) })
@@ -193,8 +193,8 @@ func (w *World) checkCandidates() error {
 }
 
 // checkPrefetchRequest verifies the form of one request, and that it follows from the cell's own plan.
-func (w *World) checkPrefetchRequest(n *Node, action reconcile.Action) error {
-	if action.Kind != reconcile.Prepare {
+func (w *World) checkPrefetchRequest(n *Node, action runstate.Action) error {
+	if action.Kind != runstate.Prepare {
 		return nil
 	}
 
@@ -212,7 +212,7 @@ func (w *World) checkPrefetchRequest(n *Node, action reconcile.Action) error {
 		return fmt.Errorf("n%d prefetches %s, which has no image or module", n.Index, action.Key)
 	case n.cell.Phase() == cell.Booting || !n.cell.MayStart():
 		return fmt.Errorf("n%d prefetches %s while the cell is %s and must not start instances", n.Index, action.Key, n.cell.Phase())
-	case len(n.host.line)+1 > reconcile.PreparesMax:
+	case len(n.host.line)+1 > runstate.PreparesMax:
 		return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
 	}
 

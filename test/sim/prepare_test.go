@@ -11,7 +11,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // standing returns a cluster with running workloads and the standard checkers.
@@ -55,7 +55,7 @@ func container(name string, change func(*workload.Spec)) *workload.Spec {
 func serves(w *World, name string) (count int) {
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
-			if i.state == reconcile.Ready && i.runs.Image == name {
+			if i.state == runstate.Ready && i.runs.Image == name {
 				count++
 			}
 		}

@@ -10,7 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 	clusternetwork "colloid.net/meshd/network"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // inEachCluster runs a test on three cells: alone, beside a dead fourth one, and beside one that is cut off.
@@ -143,7 +143,7 @@ func TestProbation_InterruptionOnlyRestartsIt(t *testing.T) {
 	s.release("spread.web", "/bin/b", 8*time.Second)
 
 	host := s.nodes[0].host
-	host.ended(host.slots[slotName{"spread.web", 0}], reconcile.ExitUnknown, time.Second)
+	host.ended(host.slots[slotName{"spread.web", 0}], runstate.ExitUnknown, time.Second)
 	s.pass(10 * time.Second)
 	s.expectState("spread.web", "updating")
 

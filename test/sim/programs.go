@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // This file checks what the cells make of programs that crash, exit or take their time. It judges by what the programs
@@ -27,13 +27,13 @@ type conduct struct {
 
 // noteConduct is called after every change of an instance's state.
 func (i *instance) noteConduct(now time.Duration) {
-	if i.state == reconcile.Ready {
+	if i.state == runstate.Ready {
 		i.readySince = cmp.Or(i.readySince, now)
 		return
 	}
 
 	i.endReadiness(now)
-	if i.state == reconcile.Exited {
+	if i.state == runstate.Exited {
 		i.hasFinished = true
 	}
 	if !i.hasProcess() && i.exitCode == 0 {
@@ -53,7 +53,7 @@ func (c *conduct) readyFor(now time.Duration) time.Duration {
 
 // hasProcess reports whether an instance that its host still has is starting, running or stopping.
 func (i *instance) hasProcess() bool {
-	return i.state != reconcile.Backoff && i.state != reconcile.Exited
+	return i.state != runstate.Backoff && i.state != runstate.Exited
 }
 
 // mustKnow reports whether the machine's cell has had every chance to learn of an instance.
@@ -166,14 +166,14 @@ func (p *probations) decided(w *World, n *Node, key string, _ schema.EndpointSta
 // attempts is the state of checkAttempts.
 type attempts struct {
 	// final holds the attempts that every cell knows of, and that must not be repeated.
-	final   map[reconcile.InstanceID]*instance
+	final   map[runstate.InstanceID]*instance
 	written map[string]time.Duration // the time of the last write, by key
 }
 
 // checkAttempts verifies that a success is reported only if there was one, that a job is not run again once it has finished
 // or has begun with no_failover, and that an edit lets a scheduled run finish.
 func checkAttempts() *Checker {
-	a := &attempts{final: map[reconcile.InstanceID]*instance{}, written: map[string]time.Duration{}}
+	a := &attempts{final: map[runstate.InstanceID]*instance{}, written: map[string]time.Duration{}}
 	return &Checker{
 		Name: "ATTEMPT", Every: 5 * time.Second, Periodic: a.observe, Write: a.write, Action: a.act, Decided: (*World).sparesScheduledRun,
 		Lost: func(w *World, _ *Node) {
@@ -245,9 +245,9 @@ func (n *Node) reportsTrueResults() error {
 	return nil
 }
 
-func (a *attempts) act(w *World, n *Node, action reconcile.Action) error {
+func (a *attempts) act(w *World, n *Node, action runstate.Action) error {
 	earlier := a.final[action.ID]
-	if action.Kind != reconcile.Start || earlier == nil || n.host.instances[action.ID] != nil {
+	if action.Kind != runstate.Start || earlier == nil || n.host.instances[action.ID] != nil {
 		return nil
 	}
 
@@ -262,9 +262,9 @@ func (a *attempts) act(w *World, n *Node, action reconcile.Action) error {
 
 // sparesScheduledRun checks the stop of a scheduled run that is still at work.
 func (w *World) sparesScheduledRun(n *Node, key string, _ schema.EndpointState, step decide.Step) error {
-	id := reconcile.InstanceID{KeyHash: n.cell.Store().Hash([]byte(key)), Slot: step.Record.Slot, Digest: step.Record.Digest}
+	id := runstate.InstanceID{KeyHash: n.cell.Store().Hash([]byte(key)), Slot: step.Record.Slot, Digest: step.Record.Digest}
 	i := n.host.instances[id]
-	isAtWork := i != nil && i.runs.Run != 0 && i.state == reconcile.Ready
+	isAtWork := i != nil && i.runs.Run != 0 && i.state == runstate.Ready
 	if step.Action != decide.Stop || !isAtWork {
 		return nil
 	}

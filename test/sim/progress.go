@@ -17,7 +17,7 @@ import (
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // faultsEndWithin is how long after the last fault has begun all are over, except those that last for good.
@@ -120,7 +120,7 @@ func (p *progress) observe(w *World) error {
 				return other != i && other.id.Slot == i.id.Slot && !works(other.runs.Image)
 			}
 			desired := !one.frozen && !one.spec.EveryCell && i.id.Slot < one.spec.Replicas
-			knownReady := works(i.runs.Image) && i.state == reconcile.Ready && w.now-i.started > noticeWithin
+			knownReady := works(i.runs.Image) && i.state == runstate.Ready && w.now-i.started > noticeWithin
 			if desired && knownReady && !w.exempt(slices.ContainsFunc(all, rival), "PROGRESS, a bad revision runs in the same replica") {
 				p.served[slotName{i.key, i.id.Slot}] = i.runs
 			}
@@ -131,7 +131,7 @@ func (p *progress) observe(w *World) error {
 }
 
 // act forgets a replica's revision when another one may take over.
-func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
+func (p *progress) act(_ *World, n *Node, action runstate.Action) error {
 	name := slotName{action.Key, action.ID.Slot}
 	served := p.served[name]
 	spec, err := workload.Decode(action.Spec)
@@ -139,8 +139,8 @@ func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
 		return nil
 	}
 
-	inPlace := action.Kind == reconcile.Prepare && reserves(n, action.Key, action.ID.Slot)
-	startsSuccessor := action.Kind == reconcile.Start && (works(spec.Image) || spec.Stateful)
+	inPlace := action.Kind == runstate.Prepare && reserves(n, action.Key, action.ID.Slot)
+	startsSuccessor := action.Kind == runstate.Start && (works(spec.Image) || spec.Stateful)
 	if n.world.exempt(inPlace || startsSuccessor, "PROGRESS, a successor may have taken over") {
 		delete(p.served, name)
 	}
@@ -222,7 +222,7 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	}
 
 	w.examined("PROGRESS")
-	if slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot && i.state == reconcile.Ready }) {
+	if slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot && i.state == runstate.Ready }) {
 		return nil
 	}
 
@@ -323,7 +323,7 @@ func (w *World) servicesAreCurrent() error {
 	for _, host := range w.nodes {
 		for _, i := range host.host.sorted() {
 			if address := host.bpfd.address(i); address.IsValid() {
-				isReady := i.state == reconcile.Ready && i.runs.Runtime == workload.RuntimeOCI
+				isReady := i.state == runstate.Ready && i.runs.Runtime == workload.RuntimeOCI
 				containers[clusternet.Number(address)] = containers[clusternet.Number(address)] || isReady
 			}
 		}
@@ -375,7 +375,7 @@ func (n *Node) routes(one *wanted) error {
 	endpoints := n.assembly.Network.RouteEndpoints(schema.WorkloadName(one.key), one.spec, one.spec.Ingress[0])
 	for _, host := range n.world.nodes {
 		for _, i := range host.host.sorted() {
-			if i.key != one.key || i.state != reconcile.Ready || len(i.runs.Ingress) == 0 {
+			if i.key != one.key || i.state != runstate.Ready || len(i.runs.Ingress) == 0 {
 				continue
 			}
 

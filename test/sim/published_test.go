@@ -8,7 +8,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 func publishing(image string, port workload.Port) *workload.Spec {
@@ -29,7 +29,7 @@ func TestOnlyPortsOfInstancesAreReserved(t *testing.T) {
 			for _, image := range []string{"registry.example/a", "registry.example/b"} {
 				n.Set("spread.web", encoded(t, publishing(image, workload.Port{Host: 80, Container: 80, HostMode: c.hostMode})), 0, nil)
 				until(t, w, 2*time.Minute, image, func() bool {
-					ready := slices.DeleteFunc(n.host.sorted(), func(i *instance) bool { return i.state != reconcile.Ready })
+					ready := slices.DeleteFunc(n.host.sorted(), func(i *instance) bool { return i.state != runstate.Ready })
 					overlaps = overlaps || len(ready) > 1
 					return len(ready) == 1 && bare(ready[0].runs.Image) == image
 				})

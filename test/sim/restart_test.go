@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // A restarted meshd syncs immediately, without waiting for the anti-entropy interval.
@@ -66,7 +66,7 @@ func TestSessionBegunWhileBootingEndsNoBoot(t *testing.T) {
 		}
 
 		run(t, w, time.Second)
-		if survivor.state != reconcile.Ready {
+		if survivor.state != runstate.Ready {
 			t.Fatalf("seed %d: the instance is %v", seed, survivor.state)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 const (
@@ -50,9 +50,9 @@ func newRestoreWorld(t *testing.T, seed uint64) restoreWorld {
 
 // checkRestores verifies that a cell starts no held revision, and none from before a restore of which it knows.
 func checkRestores() *Checker {
-	return &Checker{Name: "RESTORE", Action: func(_ *World, n *Node, action reconcile.Action) error {
+	return &Checker{Name: "RESTORE", Action: func(_ *World, n *Node, action runstate.Action) error {
 		register, found := n.desired().Get([]byte(action.Key))
-		if action.Kind != reconcile.Start || n.host.instances[action.ID] != nil || !found {
+		if action.Kind != runstate.Start || n.host.instances[action.ID] != nil || !found {
 			return nil
 		}
 

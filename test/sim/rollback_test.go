@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // A rolled-back workload uses the good revision's secrets, even for instances started later by failover.
@@ -35,8 +35,8 @@ func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
 	run(t, w, 20*time.Second)
 	var secrets []string
 
-	w.AddChecker(&Checker{Name: "secrets", Action: func(_ *World, _ *Node, a reconcile.Action) error {
-		if spec, err := workload.Decode(a.Spec); a.Kind == reconcile.Start && err == nil && spec.Image == "/bin/a" {
+	w.AddChecker(&Checker{Name: "secrets", Action: func(_ *World, _ *Node, a runstate.Action) error {
+		if spec, err := workload.Decode(a.Spec); a.Kind == runstate.Start && err == nil && spec.Image == "/bin/a" {
 			secrets = append(secrets, a.Environment.Variables[0].Value)
 		}
 		return nil

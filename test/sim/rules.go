@@ -15,7 +15,7 @@ import (
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Checkers returns a new set of the checkers that apply to every run.
@@ -63,7 +63,7 @@ func checkConflictFreezes() *Checker {
 		return nil
 	}
 
-	return &Checker{Name: "SAFE-1", Decided: decided, Action: func(w *World, n *Node, action reconcile.Action) error {
+	return &Checker{Name: "SAFE-1", Decided: decided, Action: func(w *World, n *Node, action runstate.Action) error {
 		if len(n.cell.ConflictKeys()) > 0 {
 			w.examined("SAFE-1")
 		}
@@ -71,14 +71,14 @@ func checkConflictFreezes() *Checker {
 		register, found := n.desired().Get([]byte(action.Key))
 		allowed, slot := started[action.ID.Digest], slotName{action.Key, action.ID.Slot}
 		exclusive := strings.HasPrefix(action.Key, schema.PrefixStateful) || strings.HasPrefix(action.Key, schema.PrefixJob)
-		if action.Kind == reconcile.Stop && found && register.Conflicted() {
+		if action.Kind == runstate.Stop && found && register.Conflicted() {
 			i := n.host.instances[action.ID]
 			forcedLeave := n.forced && n.cell.Phase() == cell.Leaving
 			allowed = i == nil || w.exempt(forcedLeave, "SAFE-1, a leave is forced")
 			if !allowed {
 				allowed = (exclusive && duplicated(w, n, slot)) || w.exempt(isFenced(n, i), "SAFE-1, its volume moves")
 			}
-		} else if action.Kind == reconcile.Start {
+		} else if action.Kind == runstate.Start {
 			started[action.ID.Digest], holders[slot] = true, append(holders[slot], n.ID())
 		}
 
@@ -95,8 +95,8 @@ func startsInPlace(step decide.Step) bool { return step.Action == decide.Start &
 
 // checkNothingStopsEarly verifies that no instance is stopped before the state is authoritative.
 func checkNothingStopsEarly() *Checker {
-	return &Checker{Name: "BOOT-NO-STOP", Action: func(w *World, n *Node, action reconcile.Action) error {
-		if action.Kind != reconcile.Stop {
+	return &Checker{Name: "BOOT-NO-STOP", Action: func(w *World, n *Node, action runstate.Action) error {
+		if action.Kind != runstate.Stop {
 			return nil
 		}
 		w.examined("BOOT-NO-STOP")
@@ -150,8 +150,8 @@ const oneOwnerWithin = 6 * time.Minute
 // cell runs it, and duplicates are eventually resolved. A suspended or isolated owner may still overlap with its
 // replacement.
 func checkStatefulOnce() *Checker {
-	return &Checker{Name: "SAFE-5", Every: 5 * time.Second, Periodic: (*World).oneOwner, Action: func(w *World, n *Node, action reconcile.Action) error {
-		startsStateful := action.Kind == reconcile.Start && strings.HasPrefix(action.Key, schema.PrefixStateful)
+	return &Checker{Name: "SAFE-5", Every: 5 * time.Second, Periodic: (*World).oneOwner, Action: func(w *World, n *Node, action runstate.Action) error {
+		startsStateful := action.Kind == runstate.Start && strings.HasPrefix(action.Key, schema.PrefixStateful)
 		repeated := n.host.instances[action.ID] != nil // a repeated start only resends secrets
 		if !startsStateful || repeated {
 			return nil
@@ -165,7 +165,7 @@ func checkStatefulOnce() *Checker {
 			w.examined("SAFE-5")
 			for _, i := range other.host.sorted() {
 				sameSlot := i.key == action.Key && i.id.Slot == action.ID.Slot
-				if !sameSlot || i.state == reconcile.Exited {
+				if !sameSlot || i.state == runstate.Exited {
 					continue
 				}
 
@@ -200,7 +200,7 @@ func (w *World) oneOwner() error {
 		}
 
 		for _, i := range n.host.sorted() {
-			if !strings.HasPrefix(i.key, schema.PrefixStateful) || i.state == reconcile.Exited || w.now-i.started < oneOwnerWithin {
+			if !strings.HasPrefix(i.key, schema.PrefixStateful) || i.state == runstate.Exited || w.now-i.started < oneOwnerWithin {
 				continue
 			}
 

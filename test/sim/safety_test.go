@@ -10,7 +10,7 @@ import (
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // site is a cluster under all checkers.
@@ -81,7 +81,7 @@ func (s site) pass(d time.Duration) {
 func (s site) hosts(key string) (nodes []*Node) {
 	for _, n := range s.nodes {
 		for _, i := range n.host.sorted() {
-			if i.key == key && i.state == reconcile.Ready {
+			if i.key == key && i.state == runstate.Ready {
 				nodes = append(nodes, n)
 			}
 		}

@@ -9,7 +9,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // noticeWithin is how long a healthy cluster may take to notice that an instance is gone.
@@ -77,7 +77,7 @@ func (s *serving) observe(w *World, n *Node) {
 	}
 
 	s.ready[n] = slices.DeleteFunc(s.ready[n], func(i *instance) bool {
-		if i.state == reconcile.Ready && n.host.instances[i.id] == i {
+		if i.state == runstate.Ready && n.host.instances[i.id] == i {
 			return false
 		}
 		if one := s.services[i.id.KeyHash]; !s.stopping[i] {
@@ -93,7 +93,7 @@ func (s *serving) observe(w *World, n *Node) {
 	}
 
 	for id, i := range n.host.instances {
-		if i.state == reconcile.Ready && !slices.Contains(s.ready[n], i) {
+		if i.state == runstate.Ready && !slices.Contains(s.ready[n], i) {
 			one := cmp.Or(s.services[id.KeyHash], &service{})
 			s.ready[n], s.services[id.KeyHash] = append(s.ready[n], i), one
 			one.level = max(one.level, s.count(id.KeyHash))
@@ -101,10 +101,10 @@ func (s *serving) observe(w *World, n *Node) {
 	}
 }
 
-func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
+func (s *serving) judge(w *World, n *Node, action runstate.Action) error {
 	i := n.host.instances[action.ID]
-	isServing := i != nil && i.state == reconcile.Ready && !s.stopping[i]
-	if action.Kind != reconcile.Stop || !isServing {
+	isServing := i != nil && i.state == runstate.Ready && !s.stopping[i]
+	if action.Kind != runstate.Stop || !isServing {
 		return nil
 	}
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/volumed/blockd/replica"
 )
 
@@ -75,9 +75,9 @@ func (b *blockd) blockedInstances() (blocked []*instance) {
 // ShutDown begins a clean shutdown, in which each instance uses its stop grace period. The machine then loses power.
 func (n *Node) ShutDown() {
 	n.shutDown(func(i *instance) {
-		i.state = reconcile.Stopping
+		i.state = runstate.Stopping
 		n.host.report(i)
-		n.host.later(i, time.Duration(i.runs.StopGraceSeconds)*time.Second, reconcile.Stopping, func() { n.host.gone(i) })
+		n.host.later(i, time.Duration(i.runs.StopGraceSeconds)*time.Second, runstate.Stopping, func() { n.host.gone(i) })
 	})
 }
 
@@ -108,7 +108,7 @@ func (n *Node) saveAndExit(i *instance) {
 		return
 	}
 
-	i.state = reconcile.Stopping
+	i.state = runstate.Stopping
 	n.host.report(i)
 
 	history, due := n.blockd.replicas[at].history, n.world.now+saveDelay

@@ -9,8 +9,8 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 const (
@@ -72,7 +72,7 @@ func (w *World) rests(one *wanted) bool {
 		isWellPlaced := suits && n.takesWork() && isAlone
 
 		isDesired := i.id.Digest == one.spec.InstanceDigest() && i.id.Slot < one.spec.Replicas
-		serves := works(i.runs.Image) && i.state == reconcile.Ready && w.now-i.readySince > noticeWithin
+		serves := works(i.runs.Image) && i.state == runstate.Ready && w.now-i.readySince > noticeWithin
 		return !isWellPlaced || !isDesired || !serves
 	})
 }
@@ -111,10 +111,10 @@ func (c *causes) write(w *World, _ *Node, record *wire.Record) error {
 	return nil
 }
 
-func (c *causes) judge(w *World, n *Node, action reconcile.Action) error {
+func (c *causes) judge(w *World, n *Node, action runstate.Action) error {
 	i := n.host.instances[action.ID]
 	rested, found := c.rested[i]
-	if action.Kind != reconcile.Stop || !found {
+	if action.Kind != runstate.Stop || !found {
 		return nil
 	}
 	delete(c.rested, i)
@@ -123,7 +123,7 @@ func (c *causes) judge(w *World, n *Node, action reconcile.Action) error {
 	since := rested - time.Second
 	isEdited := c.edited[i.key] >= since || c.written >= since
 	isSentAway := n.emptied || w.rebalanced || n.cell.Phase() != cell.Active
-	hasFailed := i.state != reconcile.Ready || i.readySince > rested
+	hasFailed := i.state != runstate.Ready || i.readySince > rested
 
 	age := w.now - since
 	disturbed := slices.DeleteFunc(slices.Clone(w.nodes), func(other *Node) bool { return other.QuietFor() >= age })
@@ -158,9 +158,9 @@ func checkStops() *Checker {
 		return nil
 	}
 
-	judge := func(w *World, n *Node, action reconcile.Action) error {
+	judge := func(w *World, n *Node, action runstate.Action) error {
 		i := n.host.instances[action.ID]
-		if action.Kind != reconcile.Stop || i == nil || stopped[i] {
+		if action.Kind != runstate.Stop || i == nil || stopped[i] {
 			return nil
 		}
 		stopped[i] = true

@@ -12,7 +12,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // eachSite runs a test on clusters with synchronous volumes, whose cells rank differently.
@@ -187,7 +187,7 @@ func TestProject_WorkerLeavesAHostThatShutsDown(t *testing.T) {
 		heir := s.heirOf(db)
 
 		i := n.host.slots[slotName{worker, 0}]
-		i.state = reconcile.Stopping
+		i.state = runstate.Stopping
 		report := n.host.actual(i)
 		report.AwaitsWithdrawal = true
 		n.input(func(now clock.Instant) { n.cell.Do(now, func() { n.Orchestrator().HelperInstance(report) }) })

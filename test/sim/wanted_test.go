@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // equipped forms a cluster of the given machines, runs operator commands and waits for the desired instances.
@@ -84,7 +84,7 @@ func TestUnplaceableReplicasArePending(t *testing.T) {
 				count := 0
 				for _, n := range w.Nodes() {
 					for _, i := range n.host.sorted() {
-						if strings.Contains(keys, i.key) && i.state == reconcile.Ready {
+						if strings.Contains(keys, i.key) && i.state == runstate.Ready {
 							count++
 						}
 					}
@@ -113,7 +113,7 @@ func TestPlacedDetectsWrongInstances(t *testing.T) {
 				i.key = "spread.other"
 			}
 		}, "not desired"},
-		{"not ready", func(w *World) { w.Node(1).host.sorted()[0].state = reconcile.Backoff }, "1 of 3"},
+		{"not ready", func(w *World) { w.Node(1).host.sorted()[0].state = runstate.Backoff }, "1 of 3"},
 	} {
 		w := equipped(t, 3, "equip 0 labels=zone=a memory=1024", "equip 1 labels=zone=a",
 			"write 0 spread.a replicas=3 image=/bin/a where=zone=a memory=256",
@@ -134,7 +134,7 @@ func TestEnvironmentIsResentToRunnerd(t *testing.T) {
 	n.host.leave()
 	n.host.exit(0, 0)
 	run(t, w, 5*time.Second)
-	if n.host.sorted()[0].state == reconcile.Ready {
+	if n.host.sorted()[0].state == runstate.Ready {
 		t.Fatal("it started without its environment")
 	}
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // When a forgotten cell returns after tombstone collection, deleted keys stay deleted and its own writes survive.
@@ -91,7 +91,7 @@ func TestCrashDuringConflict(t *testing.T) {
 		total := 0
 		for _, n := range w.Nodes() {
 			for _, i := range n.host.sorted() {
-				if i.state != reconcile.Ready {
+				if i.state != runstate.Ready {
 					t.Fatalf("seed %d: n%d: %v", seed, n.Index, i.state)
 				}
 				if i.runs.Image == "/bin/a" {

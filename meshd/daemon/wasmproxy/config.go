@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/daemon/helpers/runnerclient"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/workloads"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Config connects a Proxy to the rest of meshd. Cell, Workloads and Runner are used only on the event loop.
@@ -34,6 +34,6 @@ func (w *Proxy) Bind(config Config) {
 		return ""
 	}
 
-	w.byInstance, w.accounts = map[reconcile.InstanceID]*worker{}, map[string]*account{}
+	w.byInstance, w.accounts = map[runstate.InstanceID]*worker{}, map[string]*account{}
 	config.Cell.Serve(wire.StreamInvoke, w.serveForwarded)
 }

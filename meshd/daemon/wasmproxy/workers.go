@@ -12,7 +12,7 @@ import (
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 const (
@@ -34,10 +34,10 @@ type Proxy struct {
 	forwarded uint64
 	streams   int
 	// unlisted holds the instances missing so far from the current listing. It is nil between listings.
-	unlisted map[reconcile.InstanceID]struct{}
+	unlisted map[runstate.InstanceID]struct{}
 
 	mutex      sync.Mutex // guards the fields below; never held while sending
-	byInstance map[reconcile.InstanceID]*worker
+	byInstance map[runstate.InstanceID]*worker
 	accounts   map[string]*account // by workload
 	guarded    bool                // a timeout sweep is scheduled
 }
@@ -50,7 +50,7 @@ type waiter struct {
 
 // worker is a Wasm instance and its connection. A restarted instance gets a new worker.
 type worker struct {
-	id           reconcile.InstanceID
+	id           runstate.InstanceID
 	pid          uint32
 	ticks        uint64
 	name         string // workload name without the kind prefix
@@ -71,9 +71,9 @@ type worker struct {
 }
 
 // Observe handles an instance report from runnerd. It runs on the reactor goroutine.
-func (w *Proxy) Observe(actual *reconcile.Actual) {
+func (w *Proxy) Observe(actual *runstate.Actual) {
 	delete(w.unlisted, actual.ID)
-	live := actual.State == reconcile.Starting || actual.State == reconcile.Ready || actual.State == reconcile.Unready
+	live := actual.State == runstate.Starting || actual.State == runstate.Ready || actual.State == runstate.Unready
 	running := live && actual.PID != 0
 	w.mutex.Lock()
 	known := w.byInstance[actual.ID]
@@ -83,7 +83,7 @@ func (w *Proxy) Observe(actual *reconcile.Actual) {
 	if same && running {
 		return
 	}
-	if same && actual.State == reconcile.Stopping && w.retire(known) {
+	if same && actual.State == runstate.Stopping && w.retire(known) {
 		return
 	}
 	if known != nil {
@@ -196,7 +196,7 @@ func (w *Proxy) later(to *worker) {
 func (w *Proxy) BeginListing() {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
-	w.unlisted = make(map[reconcile.InstanceID]struct{}, len(w.byInstance))
+	w.unlisted = make(map[runstate.InstanceID]struct{}, len(w.byInstance))
 	for id := range w.byInstance {
 		w.unlisted[id] = struct{}{}
 	}

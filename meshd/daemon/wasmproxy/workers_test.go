@@ -12,14 +12,14 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // fakeWorker is the worker's end of a connection to the proxy.
 type fakeWorker struct {
 	t      testing.TB
 	conn   *invoke.Conn
-	actual reconcile.Actual
+	actual runstate.Actual
 	next   uint64 // next request ID for callThrough
 }
 
@@ -33,8 +33,8 @@ func (r *running) connectWorker(key string, slot uint16, capabilities uint32) *f
 		r.t.Fatal(err)
 	}
 
-	f := &fakeWorker{t: r.t, actual: reconcile.Actual{
-		ID: reconcile.InstanceID{KeyHash: 1, Slot: slot, Digest: 2}, Key: key, State: reconcile.Ready, PID: 100, Spec: spec,
+	f := &fakeWorker{t: r.t, actual: runstate.Actual{
+		ID: runstate.InstanceID{KeyHash: 1, Slot: slot, Digest: 2}, Key: key, State: runstate.Ready, PID: 100, Spec: spec,
 	}}
 	w := r.proxy
 	done := make(chan struct{})
@@ -155,7 +155,7 @@ func TestInvocationsGoToAConnectedWorker(t *testing.T) {
 	f.conn.Close()
 	r.connected("")
 	refused("w", api.ErrorAgain, "starting")
-	f.actual.State = reconcile.Exited
+	f.actual.State = runstate.Exited
 	f.actual.PID = 0
 	done := make(chan struct{})
 	r.proxy.config.Post(func() { r.proxy.Observe(&f.actual); close(done) })
@@ -299,7 +299,7 @@ func TestStoppingWorkerCompletesPendingCalls(t *testing.T) {
 		t.Fatalf("%v, %v", body, err)
 	}
 
-	f.actual.State = reconcile.Stopping
+	f.actual.State = runstate.Stopping
 	r.proxy.config.Post(func() { r.proxy.Observe(&f.actual) })
 	testenv.Eventually(t, "the registry", func() bool { return len(r.proxy.names()) == 0 })
 	if output, err := r.invoke("x", "next", "1"); err == nil {

@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/probation"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // This file models a cluster around Decide: three cells with their own views, hosts, gossip and an operator. A state is
@@ -554,13 +554,13 @@ func (m *model) probations(s *state, c int, visit visitor) {
 
 // exit ends an instance's process, and applies the restart policy and the terms of the probation.
 func (m *model) exit(record *schema.EndpointInstance, code int32) {
-	actual := reconcile.Actual{State: reconcile.Backoff, ExitCode: code}
+	actual := runstate.Actual{State: runstate.Backoff, ExitCode: code}
 	record.State = schema.EndpointBackoff
 	record.ExitCode = code
 
 	isCompleted := m.policy.Restart == workload.RestartOnFailure && code == 0
 	if isCompleted || m.policy.Restart == workload.RestartNever {
-		actual.State = reconcile.Exited
+		actual.State = runstate.Exited
 		record.State = schema.EndpointExited
 	}
 
@@ -572,7 +572,7 @@ func (m *model) exit(record *schema.EndpointInstance, code int32) {
 		}
 	}
 
-	record.Finished = actual.State == reconcile.Exited && !record.Tentative
+	record.Finished = actual.State == runstate.Exited && !record.Tentative
 }
 
 func (m *model) isSlow(revision int) bool { return m.slow && revision == 2 }
@@ -734,7 +734,7 @@ func (m *model) reboot(s *state, c int) {
 		for revision := range revisions {
 			if e := &s.own(c).records[slot][revision]; e.state != 0 {
 				if m.runsOnce() && e.running() { // the controller fails a lost run
-					e.finished, e.current, e.exitCode = true, true, reconcile.ExitUnknown
+					e.finished, e.current, e.exitCode = true, true, runstate.ExitUnknown
 				}
 
 				m.change(e, Vanish)

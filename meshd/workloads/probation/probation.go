@@ -8,7 +8,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Terms says what an instance has to do to pass.
@@ -45,25 +45,25 @@ type Timer struct {
 
 // Observe takes in the host's latest report. restarted is set if the restart count has risen since the previous call.
 // due is when the verdict may change without a new report, or clock.Never.
-func (t *Timer) Observe(now clock.Instant, terms Terms, actual *reconcile.Actual, restarted bool) (v Verdict, due clock.Instant) {
+func (t *Timer) Observe(now clock.Instant, terms Terms, actual *runstate.Actual, restarted bool) (v Verdict, due clock.Instant) {
 	isExcused := terms.MayExit && actual.ExitCode == 0
 
 	switch {
-	case actual.State == reconcile.Exited && isExcused:
+	case actual.State == runstate.Exited && isExcused:
 		return Passed, clock.Never
-	case actual.State == reconcile.Exited:
+	case actual.State == runstate.Exited:
 		return Failed, clock.Never
 	case restarted && isExcused:
 		t.earned += now.Sub(cmp.Or(t.readySince, now))
 		t.readySince = 0
 	case restarted:
 		*t = Timer{}
-		if actual.ExitCode != reconcile.ExitUnknown {
+		if actual.ExitCode != runstate.ExitUnknown {
 			v = Failed
 		}
 	}
 
-	if actual.State != reconcile.Ready {
+	if actual.State != runstate.Ready {
 		t.readySince = 0
 		return v, clock.Never
 	}

@@ -13,7 +13,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Thresholds for rollout success and failure.
@@ -34,7 +34,7 @@ func Deadline(spec *workload.Spec) time.Duration {
 }
 
 // TimeToStart returns how long an instance may take to become ready. actual is the host's report about it.
-func TimeToStart(spec *workload.Spec, actual *reconcile.Actual) time.Duration {
+func TimeToStart(spec *workload.Spec, actual *runstate.Actual) time.Duration {
 	limit := Deadline(spec)
 	startPeriod := time.Duration(spec.Health.StartPeriodMillisecond) * time.Millisecond
 	if spec.Update.DeadlineSeconds != 0 {
@@ -122,10 +122,10 @@ func (a *Attempt) Postpone(now clock.Instant) { a.since = now }
 
 // Follow takes in the host's report about an instance. Each write of the workload is judged afresh, and the time spent
 // waiting for data is not the revision's fault. Follow reports whether a new write has given the instance another chance.
-func (t *Trial) Follow(a *Attempt, actual *reconcile.Actual) (isRetried bool) {
-	isRetried = a.dots != 0 && a.dots != t.dots && actual.State != reconcile.Exited
+func (t *Trial) Follow(a *Attempt, actual *runstate.Actual) (isRetried bool) {
+	isRetried = a.dots != 0 && a.dots != t.dots && actual.State != runstate.Exited
 
-	awaitsData := actual.State == reconcile.Starting && actual.AwaitsData
+	awaitsData := actual.State == runstate.Starting && actual.AwaitsData
 	if a.dots != t.dots || awaitsData {
 		*a = Attempt{dots: t.dots, restarts: actual.Restarts, since: t.now}
 	}
@@ -142,15 +142,15 @@ func (t *Trial) Follow(a *Attempt, actual *reconcile.Actual) (isRetried bool) {
 }
 
 // TimeLeft returns how much longer an instance may take to become ready.
-func (t *Trial) TimeLeft(spec *workload.Spec, a Attempt, actual *reconcile.Actual) time.Duration {
+func (t *Trial) TimeLeft(spec *workload.Spec, a Attempt, actual *runstate.Actual) time.Duration {
 	return max(a.since, t.resumed).Add(TimeToStart(spec, actual)).Sub(t.now)
 }
 
 // WhyFailed returns the way in which an instance has failed the rollout of spec, or "". endedEarly is set if it has
 // failed its probation.
-func (t *Trial) WhyFailed(spec *workload.Spec, a Attempt, actual *reconcile.Actual, endedEarly bool) string {
+func (t *Trial) WhyFailed(spec *workload.Spec, a Attempt, actual *runstate.Actual, endedEarly bool) string {
 	cause := actual.Reason
-	if cause == "" && (actual.Restarts > 0 || actual.State == reconcile.Exited) {
+	if cause == "" && (actual.Restarts > 0 || actual.State == runstate.Exited) {
 		cause = fmt.Sprintf("exit code %d", actual.ExitCode)
 	}
 
@@ -158,9 +158,9 @@ func (t *Trial) WhyFailed(spec *workload.Spec, a Attempt, actual *reconcile.Actu
 	switch limit := TimeToStart(spec, actual); {
 	case endedEarly:
 		return fmt.Sprintf("%s (it must stay ready for %s)", cmp.Or(cause, "exited"), spec.Update.MinReady())
-	case actual.ExitCode == reconcile.ExitUnknown && actual.Restarts >= a.restarts+restartsMax:
+	case actual.ExitCode == runstate.ExitUnknown && actual.Restarts >= a.restarts+restartsMax:
 		reason = fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
-	case actual.State != reconcile.Ready && t.Misses(a.since, limit):
+	case actual.State != runstate.Ready && t.Misses(a.since, limit):
 		reason = fmt.Sprintf("not ready within %s of its start", limit)
 		if actual.IsFetching() {
 			reason = fmt.Sprintf("its start made no progress for %s", limit)

@@ -10,13 +10,13 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 func at(seconds int) clock.Instant { return clock.Instant(1).Add(time.Duration(seconds) * time.Second) }
 
 // firstFailure visits an instance every second, and returns the second in which it fails, or -1.
-func firstFailure(trial *Trial, a *Attempt, dots uint64, actual reconcile.Actual, from, to int) int {
+func firstFailure(trial *Trial, a *Attempt, dots uint64, actual runstate.Actual, from, to int) int {
 	spec := &workload.Spec{Update: workload.Update{DeadlineSeconds: 30}}
 	for second := from; second <= to; second++ {
 		trial.Begin(at(second), dots)
@@ -30,10 +30,10 @@ func firstFailure(trial *Trial, a *Attempt, dots uint64, actual reconcile.Actual
 }
 
 func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
-	starting := reconcile.Actual{State: reconcile.Starting}
+	starting := runstate.Actual{State: runstate.Starting}
 	for _, c := range []struct {
 		name   string
-		first  reconcile.Actual // until second 20
+		first  runstate.Actual // until second 20
 		resume int
 		dots   uint64
 		want   int
@@ -41,8 +41,8 @@ func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
 		{"undisturbed", starting, 21, 1, 30},
 		{"the host was suspended", starting, 100, 1, 130},
 		{"applied again", starting, 21, 2, 51},
-		{"waited for data", reconcile.Actual{State: reconcile.Starting, AwaitsData: true}, 21, 1, 50},
-		{"fetched its image", reconcile.Actual{State: reconcile.Starting, Fetching: true}, 21, 1, 51},
+		{"waited for data", runstate.Actual{State: runstate.Starting, AwaitsData: true}, 21, 1, 50},
+		{"fetched its image", runstate.Actual{State: runstate.Starting, Fetching: true}, 21, 1, 51},
 	} {
 		var trial Trial
 		var attempt Attempt
@@ -61,7 +61,7 @@ func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
 func TestFetchFailsOnlyOnceItStopsAdvancing(t *testing.T) {
 	var trial Trial
 	var attempt Attempt
-	fetching := reconcile.Actual{State: reconcile.Starting, Fetching: true, Reason: "queued"}
+	fetching := runstate.Actual{State: runstate.Starting, Fetching: true, Reason: "queued"}
 
 	for percent := range 10 {
 		attempt.Postpone(at(20 * percent))
@@ -115,7 +115,7 @@ func TestComposeServiceHasAsLongAsUnderDocker(t *testing.T) {
 	} {
 		spec.DockerCompatible = true
 		spec.Health.Kind = workload.HealthExec
-		if got := TimeToStart(&spec, &reconcile.Actual{}); got != want {
+		if got := TimeToStart(&spec, &runstate.Actual{}); got != want {
 			t.Errorf("%+v: got %v, want %v", spec.Health, got, want)
 		}
 	}
@@ -124,7 +124,7 @@ func TestComposeServiceHasAsLongAsUnderDocker(t *testing.T) {
 func TestSlowStartNeedsNoHealthCheckInTheFile(t *testing.T) {
 	spec := &workload.Spec{DockerCompatible: true}
 	for age, ofImage := range map[time.Duration]time.Duration{140 * time.Second: 0, 15 * time.Minute: 20 * time.Minute} {
-		actual := &reconcile.Actual{State: reconcile.Starting, ImageStartTime: ofImage}
+		actual := &runstate.Actual{State: runstate.Starting, ImageStartTime: ofImage}
 		var trial Trial
 		var attempt Attempt
 		trial.Begin(1, 1)

@@ -27,7 +27,7 @@ import (
 	orchestration "colloid.net/meshd/workloads"
 	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // cell stands in for a cell and its runnerd. The embedded interfaces are nil: the controllers do not use the methods
@@ -175,15 +175,15 @@ func (c *cell) report(key string, replica decide.Replica, state schema.EndpointS
 }
 
 // Do implements the orchestrator's Helper. Everything starts at once.
-func (c *cell) Do(action reconcile.Action) bool {
-	actual := reconcile.Actual{ID: action.ID, Key: action.Key, Spec: action.Spec, State: reconcile.Ready}
+func (c *cell) Do(action runstate.Action) bool {
+	actual := runstate.Actual{ID: action.ID, Key: action.Key, Spec: action.Spec, State: runstate.Ready}
 	switch action.Kind {
-	case reconcile.Prepare:
+	case runstate.Prepare:
 		c.inputs = append(c.inputs, func() { c.orchestrator.HelperPrepared(action.ID, "") })
-	case reconcile.Stop:
-		actual.State = reconcile.Gone
+	case runstate.Stop:
+		actual.State = runstate.Gone
 		fallthrough
-	case reconcile.Start:
+	case runstate.Start:
 		c.inputs = append(c.inputs, func() { c.orchestrator.HelperInstance(actual) })
 	}
 

@@ -10,7 +10,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/test/sim"
 )
 
@@ -191,8 +191,8 @@ func (j *judge) hasToWait(s *service) bool {
 }
 
 // checkStart verifies that a new revision obeys depends_on.
-func (j *judge) checkStart(_ *sim.World, _ *sim.Node, action reconcile.Action) error {
-	if action.Kind != reconcile.Start {
+func (j *judge) checkStart(_ *sim.World, _ *sim.Node, action runstate.Action) error {
+	if action.Kind != runstate.Start {
 		return nil
 	}
 

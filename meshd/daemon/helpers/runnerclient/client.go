@@ -20,7 +20,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/runstate"
 )
 
 // Name is the name of the helper.
@@ -32,7 +32,7 @@ const Protocol = 1
 // Observers receive runnerd's events after the orchestrator. All are required. An error closes the connection.
 type Observers struct {
 	BeginListing, EndListing func()
-	Instance                 func(*reconcile.Actual)
+	Instance                 func(*runstate.Actual)
 	BlobRequest              func(*runnerpb.BlobRequest) error
 	Network                  func(*runnerpb.Network) error
 	Disconnected             func()
@@ -273,24 +273,24 @@ func capacityOf(hello *runnerpb.Hello) schema.CellCapacity {
 
 var errNoIdentity = errors.New("instance event has no instance ID")
 
-func idOf(id *runnerpb.InstanceID) (reconcile.InstanceID, error) {
+func idOf(id *runnerpb.InstanceID) (runstate.InstanceID, error) {
 	if id == nil || id.Slot > 0xffff {
-		return reconcile.InstanceID{}, errNoIdentity
+		return runstate.InstanceID{}, errNoIdentity
 	}
-	return reconcile.InstanceID{KeyHash: id.KeyHash, Slot: uint16(id.Slot), Digest: id.Digest}, nil
+	return runstate.InstanceID{KeyHash: id.KeyHash, Slot: uint16(id.Slot), Digest: id.Digest}, nil
 }
 
-func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
+func actualOf(instance *runnerpb.Instance) (runstate.Actual, error) {
 	id, err := idOf(instance.Id)
 	if err != nil {
-		return reconcile.Actual{}, err
+		return runstate.Actual{}, err
 	}
 
-	actual := reconcile.Actual{
+	actual := runstate.Actual{
 		ID: id, Key: instance.Key, PID: instance.Pid, StartTicks: instance.StartTicks, ExitCode: instance.ExitCode,
 		Restarts: instance.Restarts, OOMKills: instance.OomKills, Reason: instance.Reason, Spec: instance.Spec,
 		Started: uint32(instance.StartedUnixSeconds),
-		State:   reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment, AwaitsData: instance.AwaitsData,
+		State:   runstate.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment, AwaitsData: instance.AwaitsData,
 		AwaitsWithdrawal: instance.AwaitsWithdrawal, ImageStartTime: time.Duration(instance.ImageStartSeconds) * time.Second,
 		Fetching: instance.Fetching,
 	}
@@ -304,7 +304,7 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 }
 
 // Do implements orchestrator.Helper.
-func (c *Client) Do(action reconcile.Action) bool {
+func (c *Client) Do(action runstate.Action) bool {
 	if !c.link.Connected() || len(c.unsent)+len(c.statements) > 0 {
 		return false
 	}
@@ -315,9 +315,9 @@ func (c *Client) Do(action reconcile.Action) bool {
 	command := &runnerpb.Command{}
 
 	switch action.Kind {
-	case reconcile.Start, reconcile.Prepare:
+	case runstate.Start, runstate.Prepare:
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
-			PrepareOnly: action.Kind == reconcile.Prepare, StartsSoon: action.StartsSoon, ResetBackoff: action.ResetBackoff}
+			PrepareOnly: action.Kind == runstate.Prepare, StartsSoon: action.StartsSoon, ResetBackoff: action.ResetBackoff}
 		for _, port := range action.RoutePorts {
 			start.RoutePorts = append(start.RoutePorts, uint32(port))
 		}
@@ -349,9 +349,9 @@ func (c *Client) Do(action reconcile.Action) bool {
 		}
 
 		command.Body = &runnerpb.Command_Start{Start: start}
-	case reconcile.Withdraw:
+	case runstate.Withdraw:
 		command.Body = &runnerpb.Command_Stop{Stop: &runnerpb.Stop{Id: id, PreparedOnly: true}}
-	case reconcile.Stop:
+	case runstate.Stop:
 		command.Body = &runnerpb.Command_Stop{Stop: &runnerpb.Stop{
 			Id: id, GraceMilliseconds: uint32(action.Grace.Milliseconds()),
 		}}

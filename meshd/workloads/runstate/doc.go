@@ -1,5 +1,5 @@
-// Package reconcile defines what the workload controller and runnerd exchange: the actual instances of a host, and the
+// Package runstate defines what the workload controller and runnerd exchange: the actual instances of a host, and the
 // actions that change them.
 //
 // Actions are idempotent. The controller repeats each one every RepeatInterval until runnerd's report reflects it.
-package reconcile
+package runstate
