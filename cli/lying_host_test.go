@@ -355,7 +355,7 @@ func (l *laptop) run(c *clitest.Cluster, script string) (r clitest.Result) {
 }
 
 var (
-	runName     = regexp.MustCompile(`^job\.run-.*`)
+	runName     = regexp.MustCompile(`^job\..*-run-.*`)
 	planeDigest = regexp.MustCompile(`[0-9a-f]{64}`)
 )
 

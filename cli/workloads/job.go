@@ -216,7 +216,9 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	}
 
 	block.Kind, block.Line = workload.KindJob, 0
-	block.Name = fmt.Sprintf("run-%.40s-%.6s", block.Name, strings.ToLower(rand.Text()))
+
+	// The name begins like the workload's, so the keys and the host policy that cover the workload also cover its job.
+	block.Name = fmt.Sprintf("%.40s-run-%.6s", block.Name, strings.ToLower(rand.Text()))
 	f.ownProgram = len(arguments) == 0 && f.entrypoint == nil && !s.Job
 	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule = true, workload.RestartNever, 1, false, ""
 	if len(s.HostMounts) == 0 { // host policy grants paths to a project

@@ -103,7 +103,7 @@ func (l *laptop) neighbours(o trust.Operator, names []string) (all []neighbour) 
 func (l *laptop) effects() (all []string) {
 	for _, s := range l.Signed {
 		subject, value := s.Subject, s.Value
-		if strings.HasPrefix(subject, "job.run-") {
+		if strings.Contains(subject, "-run-") {
 			subject = "job.run"
 		}
 
