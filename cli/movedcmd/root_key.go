@@ -123,8 +123,9 @@ func grants(roster []trust.Operator, key trust.Key, host, policy string, specs [
 // execGrants returns the commands that add a pattern of workloads to an operator's line in the text of runnerd.policy. A key
 // may have only one line, and a line without patterns covers all workloads.
 func execGrants(policy string, o trust.Operator, pattern string) [][]string {
-	edit := func(verb string, words ...string) []string {
-		return []string{"cluster", "policy", verb, "runnerd", strings.Join(words, " ")}
+	// One command replaces the line, so that the cron jobs of other projects never lack it.
+	set := func(words ...string) [][]string {
+		return [][]string{{"cluster", "policy", "add", "--replace", "runnerd", strings.Join(words, " ")}}
 	}
 
 	for line := range strings.Lines(policy) {
@@ -137,9 +138,9 @@ func execGrants(policy string, o trust.Operator, pattern string) [][]string {
 		if len(words) == 3 || slices.Contains(words[3:], pattern) {
 			return nil
 		}
-		return [][]string{edit("rm", words[:3]...), edit("add", append(words, pattern)...)}
+		return set(append(words, pattern)...)
 	}
-	return [][]string{edit("add", "operator", o.Name, o.Key.String(), pattern)}
+	return set("operator", o.Name, o.Key.String(), pattern)
 }
 
 // widened returns an operator with the fewest further rights that let it deploy some specs. Only an admin may deploy some, such as

@@ -19,14 +19,14 @@ func TestRootGetsTheNarrowestKey(t *testing.T) {
 		policy, keys, want string
 	}{
 		{[]trust.Operator{admin}, "", "port 8080:80; network proxy",
-			"trust add root-host1 KEY --role=deploy --prefix=shop- --prefix=proxy- --port=8080; cluster policy add runnerd operator root-host1 KEY shop-*"},
+			"trust add root-host1 KEY --role=deploy --prefix=shop- --prefix=proxy- --port=8080; cluster policy add --replace runnerd operator root-host1 KEY shop-*"},
 		{[]trust.Operator{admin}, "", "port 80:80", "trust add root-host1 KEY --role=admin"},
 		{[]trust.Operator{admin, cron}, "operator cron KEY blog-* # nightly", "",
-			"trust add cron KEY --role=deploy --prefix=blog- --prefix=shop- --port=81; cluster policy rm runnerd operator cron KEY; " +
-				"cluster policy add runnerd operator cron KEY blog-* shop-*"},
+			"trust add cron KEY --role=deploy --prefix=blog- --prefix=shop- --port=81; " +
+				"cluster policy add --replace runnerd operator cron KEY blog-* shop-*"},
 		{[]trust.Operator{admin, shop}, "operator cron KEY shop-*", "", ""},
 		{[]trust.Operator{{Name: "root", Key: key, Role: trust.RoleAdmin}}, "", "port 80:80", ""},
-		{nil, "", "port 80:80", "cluster policy add runnerd operator root-host1 KEY shop-*"},
+		{nil, "", "port 80:80", "cluster policy add --replace runnerd operator root-host1 KEY shop-*"},
 	} {
 		blocks, err := workload.Parse("test", []byte("spread shop-web { project shop; image web:1; "+row.keys+" }"))
 		if err != nil {

@@ -56,6 +56,14 @@ func (s statement) matches(pattern statement) bool {
 	return s.startsWith(pattern.words...)
 }
 
+// isReplacedBy reports whether --replace removes s for an added statement. One operator's line never replaces another's.
+func (s statement) isReplacedBy(added statement) bool {
+	if added.startsWith("operator") && len(added.words) > 1 {
+		return s.startsWith(added.words[:2]...)
+	}
+	return s.startsWith(added.words[0])
+}
+
 // file is a configuration file of one host, with the changes that have not been written yet.
 type file struct {
 	machine    *machine

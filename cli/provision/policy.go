@@ -95,11 +95,11 @@ func policyAdd(a *client.App) *cobra.Command {
 		e.added = statements
 		e.removes = func(s statement) bool {
 			hasOneValue := e.policy == "runnerd" && s.startsWith(string(hostaccess.PortMin))
-			return (replace || hasOneValue) && slices.ContainsFunc(statements, func(added statement) bool { return s.startsWith(added.words[0]) })
+			return (replace || hasOneValue) && slices.ContainsFunc(statements, s.isReplacedBy)
 		}
 	})
 
-	command.Flags().BoolVar(&replace, "replace", false, "remove the other statements with the same keywords")
+	command.Flags().BoolVar(&replace, "replace", false, "remove the other statements with the same keywords, or the line of the same operator")
 	return command
 }
 
