@@ -32,12 +32,12 @@ fetch_https() {
 	fi
 }
 
-# fetch NAME copies a file of the release to the work directory.
+# fetch NAME [COPY] copies a file of the release to the work directory.
 fetch() {
 	case $source in
 	https://*) fetch_https "$source/$1" ;;
 	*) cat "$source/$1" ;;
-	esac >"$work/$1"
+	esac >"$work/${2:-$1}"
 }
 
 # read_key FILE sets release_key to the type and the key, without the comment.
@@ -129,7 +129,8 @@ main() {
 		[ -z "$release_version" ] || [ "$package" = "${name}_${release_version}_$arch.$format" ] ||
 			fail "this script installs Colloid $release_version, but $source has $package; nothing was installed.
 To install that version on purpose, use the install.sh of its own release."
-		fetch "$package" || fail "cannot fetch $source/$package"
+		# GitHub replaces the tilde of a release candidate's name with a dot.
+		fetch "$package" || fetch "$(echo "$package" | tr '~' .)" "$package" || fail "cannot fetch $source/$package"
 		(cd "$work" && echo "$line" | sha256sum -c) >/dev/null 2>&1 ||
 			fail "checksum mismatch for $package; nothing was installed"
 		set -- "$@" "$package"

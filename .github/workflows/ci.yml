@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
   # Runs the tests that the gate leaves out. Also, new vulnerabilities are published while the code stays the same.
   schedule:
     - cron: "17 4 * * *"
