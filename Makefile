@@ -194,7 +194,7 @@ docs: ## regenerate the references of the CLI and its JSON, metrics, alarms and 
 pictures: ## take the pictures in docs/images from real runs; needs root, and an idle machine
 	@.ci/install .ci/packages .ci/packages-full
 	COLLOID_TIER=full COLLOID_E2E_PICTURES=$(CURDIR)/docs/images \
-		$(GO) test -count=1 -parallel 1 -timeout 30m ./test/e2e -run '^(TestTutorialWorks|TestConsoleInBrowser)$$'
+		$(GO) test -count=1 -parallel 1 -timeout 30m ./test/e2e -run '^(TestTutorialWorks|TestKeptDemoShowsAHealthyBakery)$$'
 
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)

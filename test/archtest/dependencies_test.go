@@ -41,8 +41,10 @@ func TestEveryDependencyIsExplained(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	var required []string
 	for _, path := range []string{root + "go.mod", root + "test/bench/go.mod", root + "test/sso/go.mod"} {
 		modules := direct(t, path)
+		required = append(required, modules...)
 		if len(modules) == 0 {
 			t.Errorf("no requirements found in %s", path)
 		}
@@ -53,7 +55,21 @@ func TestEveryDependencyIsExplained(t *testing.T) {
 			}
 		}
 	}
+
+	// Tools are pinned by the path of their command.
+	var tools string
+	for _, path := range []string{"go.mod", "test/tools/go.mod", "test/sso/go.mod", "packaging/release", "Makefile"} {
+		tools += readText(t, path)
+	}
+
+	for _, row := range moduleLine.FindAllStringSubmatch(string(text), -1) {
+		if !slices.Contains(required, row[1]) && !strings.Contains(tools, row[1]+"/cmd/") && !strings.Contains(tools, "tool "+row[1]) {
+			t.Errorf("docs/dependencies.md explains %s, which nothing requires", row[1])
+		}
+	}
 }
+
+var moduleLine = regexp.MustCompile("(?m)^\\| `([a-z.]+\\.[a-z]+/[^`]+)` \\|")
 
 var programLine = regexp.MustCompile("(?m)^\\| `(colloid|meshd|runnerd)` \\| ([^|]*) \\|")
 

@@ -156,7 +156,6 @@ func (c consoleFixture) useTerminal() {
 	c.tab.typeLine("trap '' HUP TERM; echo $$ > /data/shell")
 	c.inShop("test -s /data/shell")
 	c.tab.visit("projects/shop", "shop-data-0")
-	c.tab.illustrate("console-project.png")
 	c.inShop("! kill -0 $(cat /data/shell)")
 }
 

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/chromedp/chromedp"
 	"github.com/google/go-containerregistry/pkg/name"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
@@ -79,6 +80,40 @@ func TestDemoTellsItsStory(t *testing.T) {
 	if lines := strings.Count(output, "\n"); lines > 80 {
 		t.Errorf("the story has %d lines, which is more than two screens", lines)
 	}
+}
+
+func TestKeptDemoShowsAHealthyBakery(t *testing.T) {
+	testenv.Full(t)
+
+	// A lab is found by its temporary directory, so this keeps the developer's own lab out of reach.
+	directory, err := os.MkdirTemp("", "kept")
+	if err == nil {
+		err = os.Chmod(directory, 0o755)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	lab := "TMPDIR=" + directory
+	t.Cleanup(func() {
+		if binaries, err := demoPrograms(); err == nil {
+			exec.Command("env", lab, filepath.Join(binaries, "colloid-lab"), "down").Run()
+		}
+		os.Remove(directory)
+	})
+
+	output := runDemo(t, "env", lab, "sh", "-c", `exec "$@" --keep`, "sh")
+	link := regexp.MustCompile(`Console: +(http\S+)`).FindStringSubmatch(output)
+	if link == nil {
+		t.Fatal("the demo prints no link to the console")
+	}
+
+	tab := startBrowser(t)
+	tab.do(chromedp.Navigate(link[1]))
+	tab.until(`$('main') && !location.href.includes('token')`)
+	tab.visit("projects/bakery", "bakery.localhost", "bakery-data-0")
+	tab.until(`$('.requests .line')`)
+	tab.illustrate("console-project.png")
 }
 
 func TestDemoFallsBackToItsTour(t *testing.T) {
