@@ -91,7 +91,7 @@ var ownFileMutants = []mutant{
 	{
 		name:  "own-import-reads-by-name",
 		file:  "cli/filetree/data.go",
-		edits: []edit{{"d.directory.OpenFile(d.pathOf(e), ", "os.OpenFile(filepath.Join(d.Root, e.Name), "}},
+		edits: []edit{{"file, err := parent.root.OpenFile(base, ", "_, _ = parent, base\n\tfile, err := os.OpenFile(filepath.Join(d.Root, e.Name), "}},
 		suite: hostImports,
 	},
 	{
