@@ -11,7 +11,7 @@ type CellFlags struct {
 	Advertises []string
 	Joins      []string
 	TokenFile  string
-	Token      string // content of tokenFile, once read
+	Token      string // content of TokenFile, once read
 	Connecting bool   // the cell is started by connect
 	Window     string
 	Labels     []string

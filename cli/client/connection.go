@@ -69,7 +69,7 @@ type Session struct {
 	transaction  *transaction // see atomically
 	hasCompacted bool
 	isLost       bool   // Persist has given up
-	changeIndex  uint64 // see AwaitChange
+	changeIndex  uint64 // see Await
 }
 
 // Dial connects to the selected cell: one of a remote cluster, or else the local one. If the command catches up, the cell

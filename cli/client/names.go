@@ -41,7 +41,7 @@ func DidYouMean(names []string) string {
 	return " (did you mean " + strings.Join(names[:min(3, len(names))], " or ") + "?)"
 }
 
-// WorkloadKey is like fullKey, but accepts only existing workloads.
+// WorkloadKey is like FullKey, but accepts only existing workloads.
 func (s *Session) WorkloadKey(name string) (string, error) {
 	key, err := s.FullKey(name)
 	if err != nil {

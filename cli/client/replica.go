@@ -126,7 +126,7 @@ func ParseReference(text string) (Reference, error) {
 	return r, nil
 }
 
-// Known returns an error if the workload does not exist. fullKey checks only short names.
+// Known returns an error if the workload does not exist. FullKey checks only short names.
 func Known(status *api.Status, key string) error {
 	for _, w := range status.Workloads {
 		if w.Key == key {

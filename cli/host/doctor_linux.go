@@ -68,10 +68,10 @@ func checkPolicy(ctx context.Context, a *client.App, name, file string) error {
 	return err
 }
 
-// runDoctor prints the findings about this host. flags are the daemon flags.
 // doctorDocument has the type of `colloid doctor -o json`.
 var doctorDocument []doctor.Finding
 
+// runDoctor prints the findings about this host. flags are the daemon flags.
 func runDoctor(ctx context.Context, a *client.App, flags *pflag.FlagSet, format client.OutputFormat) error {
 	findings := diagnose(ctx, a, flags)
 	if format == client.FormatJSON {

@@ -13,7 +13,7 @@ import (
 type Writer struct {
 	To      io.Writer
 	failed  chan struct{} // closed at the first error
-	Columns int           // from $COLUMNS; see widthOf
+	Columns int           // from $COLUMNS; see WidthOf
 
 	Mutex    sync.Mutex
 	Err      error

@@ -161,7 +161,7 @@ func PrintWrapped(w io.Writer, prefix, text string) {
 }
 
 // Printable replaces control characters, including newlines, so that untrusted text cannot move the cursor or forge
-// output. Use safeSprintf for multi-line text.
+// output. Use SafeSprintf for multi-line text.
 func Printable(text string) string {
 	return strings.Map(func(r rune) rune {
 		control := r < ' ' || (0x7f <= r && r < 0xa0)

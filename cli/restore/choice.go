@@ -114,7 +114,7 @@ type foundState struct {
 	listed []api.Backup // by that unit
 }
 
-// FindState implements StateFinder.
+// FindState returns the state of some volumes of a project at a time.
 func FindState(ctx context.Context, s *client.Session, project string, names []string, at time.Time) (State, error) {
 	found, err := choice{at: at}.findState(ctx, s, project, names)
 	return found.State, err

@@ -52,12 +52,8 @@ func (c *Copier) Parse() (err error) {
 	return err
 }
 
-// Apply creates the project as a copy if the flags ask for one and it does not exist yet. Otherwise it applies it as usual.
+// Apply creates the project as a copy. If the project exists, Apply deploys it as usual.
 func (c *Copier) Apply(ctx context.Context, s *client.Session, d *deploy.Deployment, goal plan.Goal) error {
-	if c.from == "" {
-		return d.Run(ctx, s, goal)
-	}
-
 	c.flags = d.Flags
 	c.force = goal.Force
 	project, err := c.projectOf(goal.Workloads)

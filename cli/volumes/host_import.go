@@ -176,7 +176,7 @@ func (f *Fill) openHere(state string) (*filetree.Data, error) {
 	return filetree.OpenHostData(f.Directory, state, slices.Contains(f.Import.Allowed, f.Directory))
 }
 
-// runOn runs the command of fillCommand on a remote host, and passes it each line that is meant for this CLI.
+// runOn runs `colloid volumes fill` on a remote host, and passes it each line that is meant for this CLI.
 func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, each func(line string) error) error {
 	const asRoot = `[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@"`
 	if slices.Contains(f.Import.Allowed, f.Directory) {

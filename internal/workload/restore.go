@@ -54,8 +54,12 @@ func (s *Spec) Released() *Spec {
 	return &released
 }
 
-// HeldBy returns the one among a workload's concurrent specs by which a restore holds it, or nil. A cell that has died with
-// a write of a restore can bring it back after that restore has ended, so the end outranks the earlier phases.
+// HeldBy returns the one among a workload's concurrent specs by which a restore holds it, or nil. The end of a restore
+// outranks its earlier phases.
+//
+// For example, host A stores the phase "replacing", and loses power before host B has heard of that write. The operator finishes the
+// restore through host B, which releases the workload. When host A returns, its write is concurrent with the release. If that write
+// counted, it would stop the running workload again.
 func HeldBy(specs []*Spec) *Spec {
 	var latest *Spec
 	for _, s := range specs {

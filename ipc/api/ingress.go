@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Commands of the HTTP ingress. They need write access, except that edged's user may use the CodeEdge commands and
-// CodeWatch, and nothing else.
+// Commands of the HTTP ingress. They need write access, except that edged's user may use those whose names begin with
+// "CodeEdge", and CodeWatch, and nothing else.
 const (
 	CodeEdgeSync  Code = 0x70 // EdgeReport -> EdgeConfig (both JSON); ErrorAgain while the cell is catching up
 	CodeEdgeFetch Code = 0x71 // empty -> the secrets of all edges (JSON [][]byte)

@@ -45,11 +45,11 @@ type Result struct {
 type Request struct {
 	ID        uint64
 	Operation Operation
-	// Index selects a concurrent value for get (0 = the greatest dot), the stream kind for StreamOpen, and the stream
+	// Index selects a concurrent value for get (0 = the greatest dot), the stream kind for OperationStreamOpen, and the stream
 	// number for other stream operations.
 	Index uint16
-	Key   string // for StreamOpen, the target workload
-	Value []byte // data for set and StreamWrite; a u16 limit for StreamRead
+	Key   string // for OperationStreamOpen, the target workload
+	Value []byte // data for set and OperationStreamWrite; a u16 limit for OperationStreamRead
 }
 
 // Answer is the reply to a Request. A snapshot spans several, with More set on all but the last.
@@ -58,7 +58,7 @@ type Answer struct {
 	Errno    uint16
 	More     bool
 	Siblings uint16 // get: how many concurrent values there are
-	// Value is the data for get and StreamRead, the u16 stream number for StreamOpen, or snapshot records (u8 length,
+	// Value is the data for get and OperationStreamRead, the u16 stream number for OperationStreamOpen, or snapshot records (u8 length,
 	// key, u16 length, value).
 	Value []byte
 }
@@ -316,7 +316,7 @@ func (r *reader) request(id uint64) *Request {
 // validChunkLimit reports whether a stream read may ask for this many bytes.
 func validChunkLimit(limit int) bool { return limit > 0 && limit <= StreamChunkMax }
 
-// Limit returns the maximum number of bytes for a StreamRead.
+// Limit returns the maximum number of bytes for a OperationStreamRead.
 func (q *Request) Limit() int { return int(binary.BigEndian.Uint16(q.Value)) }
 
 // ReadStream returns a request for at most limit bytes of a stream.

@@ -259,7 +259,7 @@ func (u *users) await(ctx context.Context, condition func() bool) error {
 	return context.Cause(ctx)
 }
 
-// freeze stops all users for at most limit. See snapshot.Freezer.
+// freeze stops all users for at most limit. See filesnapshot.Freezer.
 func (u *users) freeze(ctx context.Context, limit time.Duration) (context.Context, func() error, error) {
 	waiting, cancel := context.WithTimeoutCause(ctx, freezeTimeout, errBusy)
 	defer cancel()

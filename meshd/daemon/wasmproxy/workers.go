@@ -25,7 +25,7 @@ const (
 // goroutine.
 type Proxy struct {
 	config    Config
-	hosts     func(key string) []wire.CellID // cell.Hosts
+	hosts     func(key string) []wire.CellID // Orchestrator.Hosts
 	projectOf func(name string) string
 
 	// Counts of active invocations from peers, invocations forwarded to peers, and module streams. Reactor goroutine

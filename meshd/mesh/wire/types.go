@@ -180,7 +180,7 @@ type Contact struct {
 	ID      CellID
 	Address netip.AddrPort // IPv4 is kept unmapped
 	Reach   Reach
-	Flags   uint8 // see package state for the bits
+	Flags   uint8 // see package schema for the bits
 }
 
 // Record carries a register, or a fragment that is itself a valid older state of it. CRDT_DELTA, AE_STATE and snapshots
