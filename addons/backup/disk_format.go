@@ -5,7 +5,6 @@ import (
 	"bufio"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -160,7 +159,7 @@ func parseManifest(text io.Reader) (manifest, error) {
 func writeDifference(archive *tar.Writer, volume string, d disk, base api.BackupVolume) (written uint64, err error) {
 	changed, err := changesSince(d, base)
 	if err == nil && changed == nil {
-		err = errors.New("the snapshot of its last backup has just been deleted")
+		err = fmt.Errorf("compare it with its last backup: %w", errSnapshotGone)
 	}
 	if err != nil {
 		return 0, sourceError{err}

@@ -37,7 +37,7 @@ const hashBatch = 16
 const reopenMax = 2
 
 var (
-	errSnapshotGone = errors.New("its snapshot was deleted before the backup had read it")
+	errSnapshotGone = errors.New("its snapshot was deleted before the backup had read it, as happens when disk space is short")
 	errInvalidReply = errors.New("volumed sent an invalid reply")
 )
 

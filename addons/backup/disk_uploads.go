@@ -157,7 +157,23 @@ func (s source) saveCheckpoint(ctx context.Context, c *checkpointer, destination
 		return err
 	}
 
-	d, err := s.openAnyDisk(ctx, &c.volume)
+	again := *c
+	err := s.saveCheckpointOf(ctx, c, destination, s.openAnyDisk)
+	if !errors.Is(err, errSnapshotGone) {
+		return err
+	}
+
+	// A disk that is too full for one snapshot would lose the next too.
+	slog.Warn("the snapshot was deleted during the upload, so the backup reads the present data", "volume", c.volume.Name)
+	*c = again
+	return s.saveCheckpointOf(ctx, c, destination, s.openPresentDisk)
+}
+
+// diskOpener opens a state of a volume, and updates its description if it opens a later one.
+type diskOpener func(context.Context, *api.BackupVolume) (*remoteDisk, error)
+
+func (s source) saveCheckpointOf(ctx context.Context, c *checkpointer, destination uint64, open diskOpener) error {
+	d, err := open(ctx, &c.volume)
 	if err != nil {
 		return err
 	}
@@ -209,12 +225,16 @@ func (s source) openAnyDisk(ctx context.Context, state *api.BackupVolume) (*remo
 		}
 	}
 
+	state.Bytes = v.Bytes
+	state.Serial = reply.GetLineage().GetLast()
+	return s.openPresentDisk(ctx, state)
+}
+
+func (s source) openPresentDisk(ctx context.Context, state *api.BackupVolume) (*remoteDisk, error) {
 	// No snapshot has this content, so no difference will build on it.
 	var content checksum
 	rand.Read(content[:])
-	state.Bytes = v.Bytes
 	state.Time = time.Now().UTC()
 	state.Content = hex.EncodeToString(content[:])
-	state.Serial = reply.GetLineage().GetLast()
 	return s.openDisk(ctx, state.Name, nil)
 }

@@ -31,6 +31,8 @@ var (
 	errNothingToSave = errors.New("the cluster has no workloads, so there is nothing to back up")
 	// errUnchanged ends a scheduled backup that would equal the newest one.
 	errUnchanged = errors.New("nothing has changed")
+	// errEvicted ends the first attempt at a backup that has lost a snapshot. The second takes new ones, or reads the present data.
+	errEvicted = errors.New("a snapshot was deleted during the backup")
 )
 
 // job is one backup in progress.
@@ -53,6 +55,7 @@ type job struct {
 	isFullOverdue bool          // a full backup must not wait any longer for a checkpoint
 
 	isUploadElsewhere bool // see schedule
+	isSecondAttempt   bool // see errEvicted
 
 	// pace is that of the backup, and backgroundPace that of a long upload which nothing waits for. Either may be nil.
 	pace, backgroundPace *pace
@@ -104,7 +107,14 @@ func (j *job) paced() storage { return pacedStorage{j.storage, j.pace} }
 // save makes the backup. A volume or a workload that cannot be read does not keep the others from being saved: the backup
 // is then incomplete, and there is an error. With errUnchanged, the result has the ID of the backup that is still current.
 func (j *job) save(ctx context.Context) (api.Backup, error) {
-	if err := j.run(ctx); errors.Is(err, errUnchanged) {
+	err := j.run(ctx)
+	if errors.Is(err, errEvicted) {
+		j.ID = newID() // what the first attempt has stored must not pass for a part of the second
+		j.isSecondAttempt = true
+		err = j.run(ctx)
+	}
+
+	if errors.Is(err, errUnchanged) {
 		return j.Backup, err
 	} else if err != nil {
 		return api.Backup{}, err
@@ -374,7 +384,7 @@ func (j *job) servingTimeoutOf(name string) time.Duration {
 	return max(servingTimeout/time.Duration(len(missing)), servingTimeoutMin)
 }
 
-// saveVolumes returns only the errors of the destination.
+// saveVolumes returns only errEvicted and the errors of the destination.
 func (j *job) saveVolumes(ctx context.Context, captures []*capture) error {
 	for _, c := range captures {
 		if c.err == nil && c.piece == pieceArchive {
@@ -389,6 +399,11 @@ func (j *job) saveVolumes(ctx context.Context, captures []*capture) error {
 		if _, err := j.paced().save(ctx, j.Cluster, differencesFile, []string{tagBackup + j.ID}, write); err != nil {
 			return fmt.Errorf("save the incremental backup: %w", err)
 		}
+	}
+
+	hasLostSnapshot := func(c *capture) bool { return errors.Is(c.err, errSnapshotGone) }
+	if !j.isSecondAttempt && slices.ContainsFunc(captures, hasLostSnapshot) {
+		return errEvicted
 	}
 
 	for _, c := range captures {

@@ -15,12 +15,13 @@ import (
 )
 
 // quietWait is how long a volume may take to be served before the operator learns why.
-const quietWait = 10 * time.Second
+const quietWait = 5 * time.Second
 
 // borrow waits until the volume is served, and makes its owner serve it until release even if no workload uses it.
 func (c *Client) borrow() (release func(), err error) {
 	var keepAlive *api.Stream
 	var owner, reported string
+	var hasReported bool
 	began := time.Now()
 
 	release = func() {
@@ -39,7 +40,13 @@ func (c *Client) borrow() (release func(), err error) {
 
 		// A new cluster may lack the labels or the host policy that the workload needs.
 		reason := (&Fill{Use: plan.Use{Workloads: c.Workloads}}).whyUnused(c.status)
-		if !c.Serving && reason != reported && time.Since(began) > quietWait {
+		if c.isOutOfSpace() || reason == "" {
+			reason = c.problems()
+		}
+
+		isOverdue := c.isOutOfSpace() || time.Since(began) > quietWait
+		if !c.isReady() && isOverdue && (!hasReported || reason != reported) {
+			hasReported = true
 			reported = reason
 			c.app.Talk("waiting for a host to serve volume %s%s", c.Name, reason)
 		}

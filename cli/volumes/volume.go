@@ -263,6 +263,8 @@ func (c *Client) export(from Source, stop bool, paths []string, to io.Writer) er
 	if from.Snapshot != "" { // any replica can read an existing snapshot
 		return write()
 	}
+
+	c.needsNoSpace = true
 	return c.whileMounted(write)
 }
 

@@ -132,12 +132,23 @@ func (c *Client) call(cell, label string, request *volumepb.Request) (reply *vol
 	progress := c.app.NewProgress(label, 0)
 	defer progress.Clear()
 
+	begun := c.app.NoteIfSlow("volume " + c.Name + " on " + client.CellName(c.status, cell) + c.problems())
+	defer begun()
+
+	show := func(r *volumepb.Reply) error {
+		if r.Progress > 0 {
+			begun()
+		}
+		progress.Show(r.Progress, r.Total)
+		return nil
+	}
+
 	request.Group = c.Name
 	request.Synchronous = c.isSynchronous()
 	err = c.app.Repeat(func() error {
 		reply = nil
 		return c.withCell(cell, func(conn *volumepb.Conn) (err error) {
-			reply, err = conn.Call(request, func(r *volumepb.Reply) error { progress.Show(r.Progress, r.Total); return nil })
+			reply, err = conn.Call(request, show)
 			if reply.GetTemporary() && c.isStillOwner(cell) {
 				return &api.ReplyError{Errno: api.ErrorAgain, Text: reply.Error}
 			}

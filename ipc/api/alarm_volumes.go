@@ -8,7 +8,7 @@ var (
 
 	AlarmVolumeCannotGrow = defineAlarm("volume-cannot-grow",
 		"A host has little or no free space for its replica of a synchronous volume.",
-		"Free the amount of space that the alarm names, on the host or in the volume.")
+		"Free the amount of space that the alarm names on that host. Services that have stopped then start by themselves.")
 
 	AlarmVolumeCannotTakeOver = defineAlarm("volume-cannot-take-over",
 		"A host has a replica of a volume, but could not mount the volume in a failover.",

@@ -125,7 +125,7 @@ func (y *year) noteBoot() {
 	}
 }
 
-// fullDisk lets something other than Colloid take all free space for a while.
+// fullDisk lets something other than Colloid take all free space, for longer than writes wait and a new mount would.
 func (y *year) fullDisk(h *cluster.Host) hostFault {
 	fill := func() error {
 		y.note("the disk of %s fills up", h.Name)
@@ -141,5 +141,5 @@ func (y *year) fullDisk(h *cluster.Host) hostFault {
 		return err
 	}
 
-	return y.lasting(y.seconds(20, 45), fill, free)
+	return y.lasting(3*time.Minute, fill, free)
 }

@@ -129,8 +129,9 @@ func (o *soleOwner) quieten() {
 		o.skipped.Add(int64(time.Second))
 		saved, err := os.ReadFile(filepath.Join(o.directory, "checkpoint"))
 		copied, _ := os.ReadFile(filepath.Join(o.directory, "checkpoint-copy"))
-		applied := fmt.Appendf(nil, `"Index":%d,`, o.volume.replica.Status().State.Index)
-		return err == nil && bytes.Contains(saved, applied) && bytes.Contains(copied, applied)
+		status := o.volume.replica.Status()
+		applied := fmt.Appendf(nil, `"Index":%d,`, status.State.Index)
+		return err == nil && status.LastIndex == status.State.Index && bytes.Contains(saved, applied) && bytes.Contains(copied, applied)
 	})
 }
 

@@ -243,11 +243,13 @@ type replicaDisk struct {
 
 func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
 	d.files.extend(size)
-	space := d.volume.measureDisk(borrow)
+	daemon := d.volume.daemon
+	volumes := daemon.allVolumes()
+	space := daemon.disk.measure(d.volume, max(1, len(volumes)), borrow)
 
 	// Histories of about the same size are thinned together, so that one which cannot be thinned now does not hold up the others.
 	own := d.volume.evictable.Load()
-	for _, other := range d.volume.daemon.allVolumes() {
+	for _, other := range volumes {
 		if evictable := other.evictable.Load(); other != d.volume {
 			space.Reclaimable += evictable
 			space.Superseded += other.superseded.Load()
@@ -255,11 +257,4 @@ func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
 		}
 	}
 	return space
-}
-
-// leaveReserve is a value for the borrow argument of measureDisk.
-const leaveReserve = false
-
-func (v *volume) measureDisk(borrow bool) replica.DiskSpace {
-	return v.daemon.disk.measure(v, max(1, len(v.daemon.allVolumes())), borrow)
 }

@@ -72,6 +72,7 @@ func (m *mount) driveHistory(state *store.State) bool {
 // awaitHistory waits until the mount can serve requests.
 func (m *mount) awaitHistory() (h *history, err error) {
 	err = m.do(func(*replica.Device) error {
+		m.hasBegun, m.lacksSpace = true, false
 		if m.history == nil || !m.history.isLive {
 			return replica.ErrWait
 		}

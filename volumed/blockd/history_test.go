@@ -26,6 +26,8 @@ type soleOwner struct {
 	t             *testing.T
 	directory     string
 	isFull        atomic.Bool
+	refuses       atomic.Bool  // the image gets no space, whatever Measure says
+	isUnmounted   bool         // the next holder has not mounted the file system
 	taken         atomic.Int64 // the bytes of other files on its disk
 	skipped       atomic.Int64 // nanoseconds by which its clock is ahead
 	refusedTables atomic.Int64 // the writes to the table of extents that isFull has made fail
@@ -71,6 +73,9 @@ func (o *soleOwner) tryStart(id uint64) error {
 	mustSucceed(o.t, err)
 
 	files := o.badPage.in(v.files)
+	if image, isWhole := files.Image.(joinedFile); isWhole {
+		files.Image = refusingImage{image, o}
+	}
 	files.Extents = tableFile{files.Extents, o}
 	clock := func() time.Duration { return now() + time.Duration(o.skipped.Load()) }
 	v.do(func() {
@@ -84,7 +89,7 @@ func (o *soleOwner) tryStart(id uint64) error {
 		return err
 	}
 
-	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: holder.Report{Mount: id, Mounted: true},
+	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: holder.Report{Mount: id, Mounted: !o.isUnmounted},
 		stage: make([]byte, replica.StageSize(logSize))}
 	if o.mount != nil && o.report.Mount == id {
 		m.stage = o.stage

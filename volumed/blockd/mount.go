@@ -58,6 +58,8 @@ type mount struct {
 	history *history // nil until the device is ready
 
 	isInherited bool // an earlier process has served it, and no pause says so yet
+	hasBegun    bool // the kernel or a restore has used the device
+	lacksSpace  bool // it has not begun, because the disks are full; see admitMount
 	closing     bool // the holder was told to unmount
 	aborted     bool // all requests fail
 	flushTime   time.Duration
@@ -295,11 +297,16 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 
 	m.closing = want != nil && !want.Mount
 	order := holder.Order{Goal: holder.Wait, Size: status.State.Size, WriteBack: !want.GetNoWriteBack()}
+	v.admitMount(&status.State)
+	if m.lacksSpace {
+		setLeases(&order, v.replica) // nothing waits for a starved device, so the holder need not give up
+	}
+
 	if m.device.Ready() == nil {
 		setLeases(&order, v.replica)
 		order.Room = v.holderRoom()
 		order.Discard = nextDiscard(status.LostExtents)
-		if m.driveHistory(&status.State) {
+		if m.driveHistory(&status.State) && !m.lacksSpace {
 			order.Goal = v.goal(want, status)
 			order.Room.Baseline = m.history.baseline
 		}

@@ -101,6 +101,7 @@ func (r restorer) reset(target uint64, u holder.Undo) error {
 		return err
 	}
 
+	r.forgetShortage()
 	r.mount.abort()
 	return nil
 }

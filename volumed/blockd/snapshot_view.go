@@ -3,6 +3,7 @@ package blockd
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"iter"
 	"slices"
 	"sync"
@@ -21,6 +22,7 @@ const reopenDelay = 100 * time.Millisecond
 // snapshotView shows a snapshot. Its own writes, which replay the journal or turn it into a backup, go to a scratch file.
 type snapshotView struct {
 	volume   *volume
+	open     func() (*undo.Reader, error)
 	snapshot undo.Snapshot
 	used     []holder.Range
 	failure  atomic.Pointer[error] // of any request
@@ -32,12 +34,12 @@ type snapshotView struct {
 	zeroed  blocks.Set // these are zeros, unless they have been written
 }
 
-func (v *volume) openSnapshot(id uint64, scratch scratchFile) (*snapshotView, error) {
+func (v *volume) openSnapshot(scratch scratchFile, open func() (*undo.Reader, error)) (*snapshotView, error) {
 	if err := v.daemon.checkIndexMemory(); err != nil {
 		return nil, err
 	}
 
-	view := &snapshotView{volume: v, snapshot: undo.Snapshot{ID: id}, scratch: scratch, written: blocks.Set{}, zeroed: blocks.Set{}}
+	view := &snapshotView{volume: v, open: open, scratch: scratch, written: blocks.Set{}, zeroed: blocks.Set{}}
 	err := view.withReader(func(r *undo.Reader) error {
 		view.snapshot = r.Snapshot()
 		view.used = rangesOfExtents(slices.Values(r.Extents()), view.snapshot.Size)
@@ -52,13 +54,53 @@ func (v *volume) openReader(id uint64) (*undo.Reader, error) {
 		return h.log.OpenReader(id)
 	}
 
+	log, err := v.openLocalLog()
+	if err != nil {
+		return nil, err
+	}
+	return log.OpenReader(id)
+}
+
+// openLocalLog opens the undo log in this host's replica. Its changes stay in memory.
+func (v *volume) openLocalLog() (*undo.Log, error) {
 	device, err := v.openLocal()
 	if err != nil {
 		return nil, err
 	}
 
 	log, _, err := undo.Open(device.config())
+	return log, err
+}
+
+// starvedMount returns the volume's mount if full disks hold up writes that the replicas have accepted, and otherwise nil.
+func (v *volume) starvedMount() *mount {
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	if v.replica == nil || (!v.space.IsStarved() && !v.isJammed()) {
+		return nil
+	}
+	return v.mount
+}
+
+// openUnmounted reads the present data through a snapshot that is never stored. It fails once the mount has begun, because the data
+// may then have changed since the last call.
+func (m *mount) openUnmounted() (*undo.Reader, error) {
+	const id = 2 // those of stored snapshots are odd
+
+	v := m.volume
+	log, err := v.openLocalLog()
 	if err != nil {
+		return nil, err
+	}
+
+	var isUnchanged bool
+	v.do(func() { isUnchanged = v.mount == m && !m.hasBegun })
+	if !isUnchanged {
+		return nil, errors.New("the volume is being written, and its disk is full or has just been: repeat the command in a minute")
+	}
+
+	if err := log.Take(undo.Snapshot{ID: id}); err != nil {
 		return nil, err
 	}
 	return log.OpenReader(id)
@@ -68,7 +110,7 @@ func (v *volume) openReader(id uint64) (*undo.Reader, error) {
 func (s *snapshotView) withReader(work func(*undo.Reader) error) (err error) {
 	for start := time.Now(); ; time.Sleep(reopenDelay) {
 		if s.reader == nil {
-			s.reader, err = s.volume.openReader(s.snapshot.ID)
+			s.reader, err = s.open()
 		}
 		if s.reader != nil {
 			err = work(s.reader)
@@ -164,12 +206,16 @@ func (s *snapshotView) readSnapshot(p []byte, offset int64) error {
 		return nil
 	}
 
-	return s.withReader(func(r *undo.Reader) error {
+	err := s.withReader(func(r *undo.Reader) error {
 		if r.Snapshot().IsUntrusted && !s.snapshot.IsUntrusted {
 			return undo.ErrUntrusted
 		}
 		return r.Read(p, offset)
 	})
+	if errors.Is(err, undo.ErrNotFound) {
+		return fmt.Errorf("%w any more: an operator, or a shortage of disk space, has deleted it while it was being read", err)
+	}
+	return err
 }
 
 func (s *snapshotView) Write(p []byte, offset int64) error {

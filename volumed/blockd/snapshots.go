@@ -48,6 +48,10 @@ func (v *volume) openHistory() (*history, error) {
 	v.mutex.Lock()
 	defer v.mutex.Unlock()
 
+	if v.isJammed() {
+		return nil, holder.ErrStarved
+	}
+
 	m := v.mount
 	isMounted := m != nil && !m.aborted && v.last.State.Formatted
 	if !isMounted || m.history == nil || m.history.log == nil {
@@ -191,7 +195,18 @@ func (h *history) delete(id uint64) error {
 	}
 
 	defer signal(h.garbage)
-	return h.log.Delete(id)
+	if err := h.log.Delete(id); err != nil {
+		return err
+	}
+
+	h.forgetShortage()
+	return nil
+}
+
+// forgetShortage follows a change after which the writes of the next mount may need less space than those of the last.
+func (h *history) forgetShortage() {
+	v := h.mount.volume
+	v.do(func() { v.room.hasRunOut = false })
 }
 
 func (h *history) changes(base, id uint64) (holder.Changes, error) {

@@ -22,6 +22,8 @@ const (
 	formatRoom = 48 << 20
 	// allowanceMin is the least holder.Room.Allowance. It lets a small database commit.
 	allowanceMin = 2 << 20
+	// mountSpace is the credit without which a mount that is bound to need space does not begin.
+	mountSpace = 8 * extentSize
 
 	// A mount whose writes wait for space for so long is aborted. Its writers could not be killed, and no file be deleted.
 	noSpaceTimeout = time.Minute
@@ -36,6 +38,8 @@ type volumeRoom struct {
 	replica.Room
 	isKnown bool  // it stays set while a majority does not answer
 	quota   int64 // the last one that came with a command to mount
+	// hasRunOut is set from the abort of a mount for lack of space until the next one begins, or an operator discards something.
+	hasRunOut bool
 }
 
 // negligible returns the bytes that make no difference to the disks. No snapshot is evicted for so few, so that a large volume does
@@ -55,7 +59,40 @@ func (v *volume) isExhausted() bool {
 
 // isOutOfSpace reports whether writes wait for space, or soon may. The caller holds the mutex.
 func (v *volume) isOutOfSpace() bool {
-	return v.room.isKnown && (v.room.Blocked > 0 || v.isExhausted())
+	return v.room.isKnown && (v.room.Blocked > 0 || v.room.hasRunOut || v.awaitsSpace() || v.isExhausted())
+}
+
+// awaitsSpace reports whether the volume is not mounted because its disks are full. The caller holds the mutex.
+func (v *volume) awaitsSpace() bool { return v.mount != nil && v.mount.lacksSpace }
+
+// isJammed reports whether the volume has been unable to store any change for a while. The caller holds the mutex.
+func (v *volume) isJammed() bool {
+	return v.replica != nil && v.room.isKnown && v.room.Blocked > 0 && v.space.IsJammed()
+}
+
+// admitMount decides whether the kernel may mount the file system. A mount that waits for space cannot be killed, and blocks sync(2) for
+// the whole host. Until it is admitted, the holder and the undo log run without it, so snapshots can be read, deleted and restored.
+func (v *volume) admitMount(state *store.State) {
+	m := v.mount
+	m.hasBegun = m.hasBegun || m.report.Mounted || m.report.Detached
+	if m.hasBegun || !state.Formatted {
+		v.space.Await(replica.Demand{})
+		v.room.hasRunOut = false
+		m.lacksSpace = false
+		return
+	}
+
+	// Each write of a mount has to save a block for a protected snapshot, even its first. The reserve would let such a volume be mounted
+	// again, but not be written.
+	var demand replica.Demand
+	isProtected := m.history != nil && m.history.log != nil && len(v.protectedOf(m.history.log.State().Snapshots)) > 0
+	if isProtected || v.room.hasRunOut {
+		demand = replica.Demand{Bytes: mountSpace, SparesReserve: isProtected && v.room.hasRunOut}
+	}
+
+	if isMet, isKnown := v.space.Await(demand); isKnown {
+		m.lacksSpace = !isMet
+	}
 }
 
 // maintainSpace updates the room, and aborts a mount that has found none.
@@ -66,6 +103,9 @@ func (v *volume) maintainSpace(want *blockpb.Desired, status *replica.Status) {
 	isUnused := !isInUse && !isClosing
 	v.maintainUsage(status)
 	v.space.Maintain(status.State.Formatted && isUnused)
+	if status.HasLeader && !status.Leading {
+		v.room.hasRunOut = false
+	}
 
 	if want.GetMount() {
 		v.room.quota = want.Quota
@@ -80,10 +120,16 @@ func (v *volume) maintainSpace(want *blockpb.Desired, status *replica.Status) {
 	v.room.Room = room
 	v.room.isKnown = true
 	isOverdue := room.Blocked > noSpaceTimeout || (isClosing && room.Blocked > noSpaceTimeoutClosing)
-	if m != nil && !m.aborted && isOverdue {
+	if m != nil && !m.aborted && isOverdue && m.hasWriters() {
 		slog.Error("writes have waited too long for disk space", "volume", v.group, "cell", room.Cell, "waited", room.Blocked)
+		v.room.hasRunOut = true
 		v.abortMount()
 	}
+}
+
+// hasWriters reports whether the kernel or a restore may be waiting for the device. The caller holds the mutex.
+func (m *mount) hasWriters() bool {
+	return !m.lacksSpace || (m.history != nil && m.history.waiters > 0)
 }
 
 // holderRoom returns the room for the file system. Snapshots count as free space, unless they are protected.
@@ -151,7 +197,7 @@ func (v *volume) describeSpace(s *replica.Status, status *blockpb.Status) {
 		return
 	}
 	if v.room.Blocked > 0 && v.mount != nil && v.mount.report.Mounted {
-		status.Problem = "writes wait for disk space; after a minute the workloads restart, and only then does deleting files in the volume help"
+		status.Problem = "writes wait for disk space; after a minute, the services stop until there is space"
 	}
 
 	status.History = v.usage.describe()
@@ -163,7 +209,7 @@ func (v *volume) describeSpace(s *replica.Status, status *blockpb.Status) {
 
 	forData := v.holderRoom()
 	room := min(forData.Capacity, cmp.Or(v.room.quota, s.State.Size)) - forData.Allocated
-	isShort := v.room.Blocked > 0 || v.lacksRoomToFormat(&s.State)
+	isShort := v.room.Blocked > 0 || v.awaitsSpace() || v.lacksRoomToFormat(&s.State)
 	if m := v.mount; m != nil && m.report.Mounted {
 		room = m.report.Available
 		isShort = isShort || m.report.IsShort

@@ -224,9 +224,14 @@ func (v *volume) suggestDeletion(h *blockpb.History) {
 	h.LargestMib = uint32(v.usage.frees[h.Largest] >> 20)
 }
 
+// protectedOf returns the protected ones of some snapshots, including those that are superseded.
+func (v *volume) protectedOf(snapshots []undo.Snapshot) ranking {
+	return v.retentionPolicy().rank(undo.State{Snapshots: snapshots}, func(undo.Snapshot) bool { return false }).protected()
+}
+
 // listingOf describes the volume's snapshots and their space.
 func (v *volume) listingOf(snapshots []undo.Snapshot) holder.Listing {
-	protected := v.retentionPolicy().rank(undo.State{Snapshots: snapshots}, func(undo.Snapshot) bool { return false }).protected()
+	protected := v.protectedOf(snapshots)
 	listing := holder.Listing{Snapshots: describeSnapshots(snapshots), FreeWithoutUndo: math.MaxInt64}
 
 	v.mutex.Lock()
@@ -244,6 +249,8 @@ func (v *volume) listingOf(snapshots []undo.Snapshot) holder.Listing {
 	}
 
 	listing.IsOutOfSpace = v.isOutOfSpace()
+	listing.AwaitsSpace = v.awaitsSpace()
+	listing.IsStarved = v.isJammed()
 
 	// A restore begins an unproven release, so the yielding snapshots may be protected again by the time that it writes.
 	staying := v.space.Allocated() - max(0, v.usage.spare()-v.usage.yielding())

@@ -11,6 +11,7 @@ import (
 	"colloid.net/volumed/blockd/fuse"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
 
@@ -43,10 +44,13 @@ func (v *volume) openView(id uint64) (opened view, err error) {
 		return nil, err
 	}
 
-	if id == 0 {
+	switch starved := v.starvedMount(); {
+	case id != 0:
+		opened, err = v.openSnapshot(scratch, func() (*undo.Reader, error) { return v.openReader(id) })
+	case starved != nil: // a presentView needs the store's queue to advance
+		opened, err = v.openSnapshot(scratch, starved.openUnmounted)
+	default:
 		opened, err = v.openPresent(scratch)
-	} else {
-		opened, err = v.openSnapshot(id, scratch)
 	}
 	if err != nil {
 		scratch.Close()

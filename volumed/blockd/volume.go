@@ -62,7 +62,6 @@ type volume struct {
 	wreck    wreck
 	faults   diskFaults
 	failure  error // of the last operation on the files
-	isFull   bool  // the last failure was a lack of space
 	retry    time.Time
 	written  time.Time      // when the log last got an entry
 	scrubbed time.Time      // when the last range of a scrub was proposed
@@ -262,7 +261,6 @@ func (v *volume) fail(err error) {
 
 	if !errors.Is(err, store.ErrDamaged) {
 		v.failure = err
-		v.isFull = store.IsFull(err)
 		v.retry = time.Now().Add(retryDelay)
 		return
 	}
@@ -310,8 +308,6 @@ func (v *volume) open() error {
 
 	stored := files.store()
 	stored.Image = imageFile{files.wholeImage(), v}
-	v.measureDisk(v.isFull) // a replay that has found the disk full gets the reserve
-	defer v.measureDisk(leaveReserve)
 
 	v.do(func() {
 		var r *replica.Replica
@@ -328,7 +324,6 @@ func (v *volume) open() error {
 		}
 
 		v.replica = r
-		v.isFull = false
 		v.identity = r.Status().Identity
 		v.space = replica.NewSpace(r, replicaDisk{v, files}, func() { signal(v.wake) })
 		v.setPeers(v.saved.Peers)

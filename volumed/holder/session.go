@@ -62,6 +62,10 @@ type Listing struct {
 	IsIncomplete bool
 	// IsOutOfSpace is set if the disks are so full that syncing, unmounting or mounting the file system may never finish.
 	IsOutOfSpace bool
+	// AwaitsSpace is set if blockd does not let the file system be mounted for that reason.
+	AwaitsSpace bool
+	// IsStarved is set in place of IsOwner while the owner's calls fail with ErrStarved.
+	IsStarved bool
 	// Free is the space that the hosts have for new data and for undoing its arrival, in bytes.
 	Free int64
 	// FreeWithoutUndo is the limit that protected snapshots set for new data if the present data is discarded.
@@ -167,6 +171,7 @@ const (
 	ErrUntrusted  Code = "the snapshot may have wrong data"
 	ErrLostBlocks Code = "the snapshot has lost blocks to damaged sectors"
 	ErrNoSpace    Code = "the volume's hosts have no free space"
+	ErrStarved    Code = "the disk is too full for the writes that the volume has already accepted, so the volume can store no change"
 )
 
 func (c Code) Error() string { return string(c) }

@@ -172,7 +172,8 @@ func (a *access) providePresent(c client) error {
 	a.hasView.Store(true)
 	defer a.hasView.Store(false)
 
-	if err := a.sync(); err != nil {
+	// A full disk can keep the volume from being mounted. Its device then has all the data.
+	if err := a.sync(); err != nil && !errors.Is(err, holder.ErrNotMounted) {
 		return err
 	}
 	return provideView(c, a.directory+viewSuffix, a.holding)

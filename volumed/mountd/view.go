@@ -57,6 +57,7 @@ func holdView(directory, argument string) error {
 }
 
 // provideView runs the holder of a view until the client is done with it. The holder prints a Grant once it has mounted the view.
+// If the view fails after that, the client gets the cause in a second Grant.
 func provideView(c client, directory string, h holding) error {
 	command, err := h.command(directory)
 	if err != nil {
@@ -85,7 +86,10 @@ func provideView(c client, directory string, h holding) error {
 			c.refuse(err)
 			input.Close()
 		}
-		return command.Wait()
+		if err := command.Wait(); err != nil {
+			return errors.New(cmp.Or(strings.TrimSpace(complaint.String()), err.Error()))
+		}
+		return nil
 	}
 
 	_ = command.Wait() // it has printed the cause

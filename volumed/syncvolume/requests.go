@@ -16,6 +16,14 @@ func (d *Driver) MayHave(string) bool { return true }
 
 // Serve implements volume.Driver.
 func (d *Driver) Serve(conn *volumepb.Conn, q *volumepb.Request, _ func(release func())) (*volumepb.Reply, error) {
+	reply, err := d.serve(conn, q)
+	if g := d.group(q.Group); err != nil && g != nil {
+		err = g.explainShortage(err)
+	}
+	return reply, err
+}
+
+func (d *Driver) serve(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
 	// These store nothing, so they also work on a full disk.
 	switch {
 	case q.Operation == volumepb.Operation_OPERATION_LIST:
@@ -100,7 +108,7 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 func (d *Driver) serveFiles(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
 	read := func(root string) error { return archive.ServeTree(d.host.Context, conn, q, root, nil) }
 	if q.Operation == volumepb.Operation_OPERATION_EXPORT && len(q.Snapshot) == 0 {
-		return nil, d.withMount(d.host.Context, q.Group, q.Stop, read)
+		return nil, d.withMount(d.host.Context, q.Group, q.Stop && !d.awaitsSpace(q.Group), read)
 	}
 
 	reply := &volumepb.Reply{}

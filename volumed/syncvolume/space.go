@@ -2,7 +2,9 @@ package syncvolume
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -10,6 +12,7 @@ import (
 	"colloid.net/internal/diskbudget"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/archive"
+	"colloid.net/volumed/holder"
 	"colloid.net/volumed/volume"
 )
 
@@ -74,4 +77,38 @@ func (g *group) checkUndoSpace(ctx context.Context, q *volumepb.Request, needed 
 func (g *group) suggestNoUndo(err error) error {
 	return fmt.Errorf("%w\n  Or save the data with `%s`, and repeat the command with --no-undo.",
 		err, cmdline.Format("colloid volumes export %s FILE", g.name))
+}
+
+var errAwaitsSpace = errors.New("the volume is not mounted, because a disk is full\n" +
+	"  `colloid status` says how much space to free. Meanwhile, you can export the volume and delete its snapshots.")
+
+// explainShortage replaces the error of a request for a mount that full disks prevent, because its client would repeat it in vain.
+func (g *group) explainShortage(err error) error {
+	const remountTimeMax = 5 * time.Second
+
+	// The request may have waited for space until its mount was aborted. The client's next request needs the next mount.
+	listing, _ := g.list(g.ctx) // without blockd, err stays as it is
+	for began := time.Now(); listing.IsOutOfSpace && !listing.IsOwner && !listing.IsStarved && time.Since(began) < remountTimeMax; {
+		time.Sleep(restartWait / 10)
+		listing, _ = g.list(g.ctx)
+	}
+
+	switch {
+	case errors.Is(err, holder.ErrStarved), listing.IsStarved && volume.IsTemporary(err):
+		return fmt.Errorf("%w\n  `colloid status` says how much space to free. %s", holder.ErrStarved, cmdline.ExportReplica(g.name))
+	case listing.AwaitsSpace && errors.Is(err, holder.ErrNotMounted):
+		return errAwaitsSpace
+	}
+	return err
+}
+
+// awaitsSpace reports whether full disks keep a volume from being mounted, so that it has no workloads to stop.
+func (d *Driver) awaitsSpace(name string) bool {
+	g := d.group(name)
+	if g == nil {
+		return false
+	}
+
+	listing, _ := g.list(g.ctx) // the caller's next request reports a failure
+	return listing.AwaitsSpace
 }

@@ -36,7 +36,24 @@ func Borrow(ctx context.Context, conn holder.Conn, request holder.Request, work 
 	if !isOpen {
 		return ctx.Err()
 	}
-	return work(RootPath(root), grant)
+
+	err = work(RootPath(root), grant)
+	if err != nil && request.Action == holder.View && ConfirmReads(RootPath(root)) != nil {
+		return withCause(conn, err)
+	}
+	return err
+}
+
+// withCause adds the reason for the end of a view to an error of its file system, which knows only EIO.
+func withCause(conn holder.Conn, err error) error {
+	const abortTimeMax = 5 * time.Second
+
+	var last holder.Grant
+	_ = conn.SetReadDeadline(time.Now().Add(abortTimeMax)) // Receive reports a closed socket
+	if _, receiveErr := conn.Receive(&last); receiveErr != nil || last.Error == nil {
+		return err
+	}
+	return fmt.Errorf("%s: %w", last.Error.Text, err)
 }
 
 // ConfirmReads fails if the device has failed. ext4 silently skips the blocks of a directory that it cannot read.

@@ -77,7 +77,10 @@ func (g *group) updateLeader() {
 	// Damage to the file system is on every replica, so a move would only interrupt its repair.
 	isIncomplete := g.local.FileSystem == blockpb.FileSystem_FILE_SYSTEM_INCOMPLETE
 	needsRepair := g.local.Reserved || isIncomplete || g.local.FileSystem == blockpb.FileSystem_FILE_SYSTEM_CORRUPT
-	if g.local.Serving || needsRepair || g.local.Problem == "" {
+
+	// A volume leaves a full disk only for one with space, or it would go back and forth; see shouldLeaveFullDisk.
+	lacksSpace := g.local.ShortCell != 0
+	if g.local.Serving || needsRepair || lacksSpace || g.local.Problem == "" {
 		l.mountsOK = now
 	}
 

@@ -134,6 +134,8 @@ func (t triage) failureHint(cell wire.CellID) string {
 		return "Check that host's disk. " + t.recoveryHint()
 	case s.Damaged:
 		return "Keep the replica's files, which may be the last copy. Colloid rebuilds the replica once the volume has an owner."
+	case s.Starved && t.leaderReport() == nil:
+		return t.freeHint(cell) + ". The replica then catches up by itself. " + cmdline.ExportReplica(t.name)
 	case s.Starved:
 		return t.freeHint(cell) + ". The replica then catches up by itself."
 	case s.Closed:

@@ -1,7 +1,6 @@
 package synchronous
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -50,7 +49,7 @@ func (r reporter) reportSpace() {
 	s := r.leaderReport().GetStatus()
 	hint := "Delete files in the volume, or raise its size setting, which adds both space and inodes."
 	if r.reportHosts(s) {
-		hint = "Free some space on the volume's hosts. " + cmp.Or(r.triage.protectedHint(), "Or delete files in the volume.")
+		hint = strings.TrimSpace("Free some space on the volume's hosts. " + r.triage.protectedHint())
 	}
 
 	percent, resource := s.GetBlocksPercent(), "space is"
@@ -76,6 +75,8 @@ func (r reporter) reportHosts(owner *blockpb.Status) (isShort bool) {
 		text := "the volume cannot grow, because "
 		if !owner.Formatted {
 			text = "the volume cannot be created, because "
+		} else if !owner.Serving {
+			text = "the volume cannot be mounted, because "
 		}
 		r.raise(api.AlarmVolumeCannotGrow.Critical(text+r.describeShortage(cell), r.triage.roomHint(short...)).ForCell(cell))
 		return true
@@ -154,6 +155,9 @@ func (t triage) roomHint(cells ...wire.CellID) string {
 	}
 	if _, owner := t.owner(); !owner.GetStatus().GetServing() {
 		return t.freeHint(cells...) + ". You cannot delete files in a volume while it is not mounted, so look for other large files."
+	}
+	if _, owner := t.owner(); owner.Status.Problem != "" { // a deletion would wait too
+		return t.freeHint(cells...) + ". Look for large files outside the volumes."
 	}
 	return t.freeHint(cells...) + ". Deleting files in a volume helps too. `colloid volumes df` shows the size of each volume."
 }

@@ -76,6 +76,8 @@ func (g *group) Gate() (start, stop bool, why string) {
 		return false, false, "waiting for a majority of its volume's replicas"
 	case !g.local.Formatted && g.local.ShortCell != 0:
 		return false, false, "cannot create its volume: " + g.describeShortage(wire.CellID(g.local.ShortCell))
+	case g.local.ShortCell != 0:
+		return false, false, "cannot mount its volume: " + g.describeShortage(wire.CellID(g.local.ShortCell))
 	case !g.local.Formatted && g.demand != nil && !g.hasEnoughVoters():
 		return false, false, fmt.Sprintf("waiting for %d replicas of its new volume: see `colloid volumes`", g.firstVoters())
 	}

@@ -41,6 +41,7 @@ type simDisk struct {
 	isLocked bool
 
 	host      *simHost       // whose space the image takes; nil if it has no limit
+	refusal   func() bool    // if set, it decides whether an operation finds no space
 	allocated map[int64]bool // the extents of the image that take space
 }
 
@@ -149,6 +150,9 @@ func (f *simFile) Write(p []byte, offset int64) error {
 	f.disk.blown = f.disk.blown || f.disk.full
 	if err := f.disk.operate(); err != nil {
 		return err
+	}
+	if (f == f.disk.checksums() || f == f.disk.table()) && f.disk.refusesSpace() { // the other files are allocated in advance
+		return syscall.ENOSPC
 	}
 	if err := f.beforeWrite(offset, int64(len(p))); err != nil {
 		return err

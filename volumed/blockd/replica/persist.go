@@ -74,6 +74,25 @@ func (r *Replica) startWriting() {
 	}
 }
 
+// writeReplayed empties the store's queue during Open, because most of the log would otherwise end up in memory. If the disk is full,
+// the rest of the replay does stay there, which takes at most packRatioMax times the size of the log.
+func (r *Replica) writeReplayed() error {
+	for r.starved == nil && r.store.Backlog() > 0 {
+		r.store.Expedite()
+		batch := r.store.BeginBatch()
+		switch err := batch.Run(); {
+		case store.IsFull(err):
+			r.starved = batch
+		case err != nil:
+			return err
+		default:
+			r.store.FinishBatch(batch)
+		}
+	}
+
+	return nil
+}
+
 // write runs a batch. One that finds the disk full stays at the head of the queue, and each tick tries it again.
 func (r *Replica) write(batch *store.Batch) {
 	r.writing = true

@@ -126,7 +126,7 @@ func limitsFor(logSize int64) limits {
 	return limits{batch: int(logSize / 256), page: int(logSize / 16384), window: logSize / 16, margin: logSize / 8}
 }
 
-// Open loads a replica that store.Create has initialized.
+// Open loads a replica that store.Create has initialized. It needs no disk space: on a full disk, the replica opens starved.
 func Open(config Config) (r *Replica, err error) {
 	s, err := store.Open(config.Files)
 	if err != nil {
@@ -290,8 +290,8 @@ func (r *Replica) dispatch(m *pb.Message) error {
 			}
 		}
 		r.respond(m.Responses)
-		if !r.isOpen { // most of the log would otherwise end up in memory
-			return r.store.Drain()
+		if !r.isOpen {
+			return r.writeReplayed()
 		}
 	default:
 		r.outbox.send(m)
@@ -443,7 +443,7 @@ func (r *Replica) follow(m *pb.Message) error {
 		return fmt.Errorf("%w: it has writes that the other replicas lost when they were restored from a backup", store.ErrDamaged)
 	case space > 0 && space > r.store.Free()-r.limits.margin:
 		return nil // the leader repeats the entries, and a checkpoint makes room in the meantime
-	case space > 0 && r.starved != nil && r.isBacklogged():
+	case space > 0 && r.isJammed():
 		return nil
 	}
 

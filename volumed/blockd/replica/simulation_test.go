@@ -245,9 +245,6 @@ func (c *cell) start() {
 	if c.disk.blown {
 		c.stop(true)
 		return
-	} else if store.IsFull(err) {
-		c.borrowToOpen()
-		return
 	} else if c.survivesSickDisk(err) {
 		return
 	} else if err != nil {
@@ -257,6 +254,9 @@ func (c *cell) start() {
 
 	c.replica = r
 	c.space = NewSpace(r, c.disk, func() {})
+	if r.starved != nil {
+		c.counts["starved replays"]++
+	}
 	for _, begin := range started {
 		begin()
 	}
@@ -646,7 +646,7 @@ func (w *world) injectFault() {
 		return
 	}
 
-	switch choice := w.random.IntN(15); choice {
+	switch choice := w.random.IntN(16); choice {
 	case 0, 1:
 		c.stop(choice == 0)
 	case 2, 3:
@@ -679,6 +679,8 @@ func (w *world) injectFault() {
 		w.after(w.upTo(10*time.Second), func() { disk.full = false })
 	case 12:
 		w.interruptCopy(w.now + 10*time.Second)
+	case 13:
+		w.refuseSpace(c)
 	default:
 		w.heal()
 	}
@@ -841,7 +843,7 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 	if counts["repair replies"] > 0 {
 		t.Error("sound disks have needed repairs")
 	}
-	for _, name := range []string{"copied extents", "copied entries", "resumed copies", "full disks",
+	for _, name := range []string{"copied extents", "copied entries", "resumed copies", "full disks", "starved replays",
 		"deposed mounts", "transfers", "replaced disks", "power cuts",
 		"lost sectors", "partitions", "membership changes", "compared checksums", "reads of views",
 		"failed syncs", "failed reads", "slow disks", "discards in plans", "packed batches", "incompressible batches"} {

@@ -76,8 +76,12 @@ type HistorySpace struct{ Size, Evictable, Superseded int64 }
 // An offer names sizes of the image and not free bytes, so it stays true while the member lags behind the leader.
 type SpaceOffer struct{ Total, Capacity, Limit, Crowded, Critical, Exhausted, Potential int64 }
 
-// starvedLimit is the Limit of a starved member, which cannot even overwrite.
-const starvedLimit = -1
+const (
+	// starvedLimit is the Limit of a starved member, which cannot even overwrite.
+	starvedLimit = -1
+	// jammedLimit takes its place once the member takes no further entries.
+	jammedLimit = -2
+)
 
 // Space keeps a replica within its disk, and a leader within those of a majority. Its methods count as the replica's.
 type Space struct {
@@ -97,6 +101,7 @@ type Space struct {
 	outdated []uint64              // the members that have made no offer since Refresh
 	admitted map[int64]uint64      // extents that unapplied writes will allocate, with the number of their batch
 	refused  int64                 // the bytes that a waiting write needs, or 0
+	awaited  Demand                // of a mount that has not begun
 	blocked  time.Duration         // since when writes have waited for space, or 0
 	rescued  time.Duration         // the end of the rescue
 }
@@ -118,6 +123,16 @@ func (s *Space) IsStarved() bool {
 	needsCheckpoint := r.retryCheckpoint != nil && r.store.Free() < r.store.Identity().LogSize/2
 	return r.starved != nil || needsCheckpoint
 }
+
+// IsJammed reports whether this replica, or a majority of those that it leads, is starved and takes no further entries.
+func (s *Space) IsJammed() bool {
+	defer s.replica.beginEvent().end()
+
+	limit, isKnown := s.bottleneck(limitOf)
+	return s.replica.isJammed() || (isKnown && limit.Limit == jammedLimit)
+}
+
+func (r *Replica) isJammed() bool { return r.starved != nil && r.isBacklogged() }
 
 // Receive takes the place of Replica.Receive.
 func (s *Space) Receive(m *Message) {
@@ -181,6 +196,9 @@ func (s *Space) offerFor(disk DiskSpace, occupied int64) SpaceOffer {
 	}
 	if s.IsStarved() {
 		offer.Limit = starvedLimit
+	}
+	if s.replica.isJammed() {
+		offer.Limit = jammedLimit
 	}
 	return offer
 }
@@ -264,14 +282,15 @@ func (s *Space) Maintain(mayRescue bool) {
 		s.refused = 0
 	}
 
-	isStarved := isKnown && limit.Limit == starvedLimit
-	if isStarved || (isKnown && s.refused > 0) {
+	isStarved := isKnown && limit.Limit <= starvedLimit
+	if isStarved || (isKnown && (s.refused > 0 || !s.meetsDemand(limit.Limit))) {
 		s.blocked = cmp.Or(s.blocked, s.now())
 	} else {
 		s.blocked = 0
 	}
 
 	// A mount can finish before starved replicas have used their hosts' reserves. They grant no credit, so their rescue may go on.
+	mayRescue = mayRescue && (isStarved || !s.awaited.SparesReserve)
 	if mayRescue && (isStarved || s.shortage() > 0) {
 		s.rescued = s.now() + rescueTime
 	} else if !mayRescue && !isStarved {
@@ -285,6 +304,29 @@ func (s *Space) Maintain(mayRescue bool) {
 		request.Pledged = s.history.Size
 	}
 	s.ask(request)
+}
+
+// Demand is the space without which a mount does not begin. Even the zero value is not met while the disks are starved.
+type Demand struct {
+	Bytes         int64
+	SparesReserve bool // the hosts' reserves do not count
+}
+
+// Await reports whether the leader and a majority meet a demand. Until they do, it counts like a write that waits for space. It replaces
+// the previous demand, and ends with the device.
+func (s *Space) Await(d Demand) (isMet, isKnown bool) {
+	defer s.replica.beginEvent().end()
+
+	s.awaited = d
+	limit, isKnown := s.bottleneck(limitOf)
+	return s.meetsDemand(limit.Limit), isKnown
+}
+
+func (s *Space) meetsDemand(limit int64) bool {
+	if s.awaited.Bytes == 0 {
+		return limit > starvedLimit
+	}
+	return s.promised()+s.awaited.Bytes <= limit
 }
 
 // shortage returns for how long the volume has been out of space, or 0.
@@ -438,6 +480,7 @@ func (s *Space) Withdraw() {
 func (s *Space) forgetWrites() {
 	if s != nil {
 		clear(s.admitted)
+		s.awaited = Demand{}
 		s.refused = 0
 		s.blocked = 0
 	}

@@ -62,6 +62,9 @@ func (d *simDisk) Measure(_ int64, borrow bool) DiskSpace {
 
 func (f *simFile) Allocate(offset, length int64) error {
 	d := f.disk
+	if d.refusesSpace() {
+		return syscall.ENOSPC
+	}
 	if h := d.host; h != nil && !d.allocated[offset/simExtentSize] {
 		free := h.free()
 		if h.borrower == d {
@@ -87,11 +90,19 @@ func (f *simFile) Punch(offset, length int64) error {
 	return nil
 }
 
-// borrowToOpen does what blockd does if the disk is too full to replay the log.
-func (c *cell) borrowToOpen() {
-	c.counts["failed replays"]++
-	c.disk.unlocked(func() { c.disk.Measure(0, true) })
-	c.after(time.Second, c.start)
+func (d *simDisk) refusesSpace() bool { return d.refusal != nil && d.refusal() }
+
+// refuseSpace lets an outsider take some or all of the space that a disk has offered. The process may restart meanwhile.
+func (w *world) refuseSpace(c *cell) {
+	disk := c.disk
+	share := []float64{0.02, 0.3, 1}[w.random.IntN(3)]
+	disk.refusal = func() bool { return w.random.Float64() < share }
+
+	duration := w.upTo(20*time.Second) + time.Second
+	w.after(duration, func() { disk.refusal = nil })
+	if w.random.IntN(3) > 0 {
+		w.after(w.upTo(duration/2), func() { c.stop(w.random.IntN(2) == 0) })
+	}
 }
 
 // maintainSpace plays the part of blockd.
@@ -357,6 +368,55 @@ func TestTheReserveIsLentOnlyOnceTheWorkloadIsGone(t *testing.T) {
 	}
 
 	s.await(t, "a new mount", func() bool { return len(w.mounts) > 1 && !owner.space.IsStarved() })
+}
+
+func TestAReplicaOpensOnAFullDisk(t *testing.T) {
+	w := newQuietWorld()
+	w.isIdle = false
+	w.runFor(5 * time.Second)
+	for _, c := range w.wanted {
+		c.disk.refusal = func() bool { return true }
+	}
+
+	w.discards = 3 // so that writes need new extents
+	w.runFor(10 * time.Second)
+	for _, c := range w.wanted {
+		c.stop(true)
+		c.start()
+		if c.replica == nil || !c.space.IsStarved() {
+			t.Fatalf("cell %d is not open and starved: %v", c.number, w.failure)
+		}
+	}
+
+	w.runFor(2 * checkpointTimeout)
+	for _, c := range w.wanted {
+		c.disk.refusal = nil
+	}
+
+	w.awaitRecovery()
+	w.awaitCleanScrub()
+	if w.failure != nil {
+		t.Fatal(w.failure)
+	}
+}
+
+func TestAMountThatSparesTheReserveWaitsForTheDisks(t *testing.T) {
+	for _, spares := range []bool{false, true} {
+		s, w := newCalmSite(100, 100, 100)
+		for _, h := range s.hosts {
+			h.fill()
+		}
+
+		owner := w.leader()
+		owner.mount.term = 0 // no workload uses it
+		owner.mount.device = nil
+		demand := Demand{Bytes: simExtentSize, SparesReserve: spares}
+		owner.space.Await(demand)
+		s.runFor(rescueTime / 2)
+		if isMet, isKnown := owner.space.Await(demand); isMet == spares || !isKnown {
+			t.Errorf("%+v is met: %t", demand, isMet)
+		}
+	}
 }
 
 // The deletion of a snapshot cannot overtake the writes that the disks have refused.

@@ -1,0 +1,7 @@
+package cmdline
+
+// ExportReplica returns advice on reading a synchronous volume that its owner cannot serve.
+func ExportReplica(volume string) string {
+	return "To copy the data without that, stop Colloid on the host, and run `" +
+		Format("/usr/lib/colloid/blockd export /var/lib/colloid/blockd/groups/%s FILE", volume) + "` as root, with FILE on another disk."
+}
