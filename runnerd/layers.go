@@ -197,14 +197,15 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 	}
 
 	for _, c := range containers {
+		deleted, deletedInVolumes := procfs.DeletedFiles(c.group.Members(), c.volumes)
 		c.layer = now.kept[c.run.kept]
 		if c.mayKill {
-			c.layer = max(c.layer, w.s.images.LayerSize(c.run.id.String(), space)) + procfs.DeletedFiles(c.group.Members())
+			c.layer = max(c.layer, w.s.images.LayerSize(c.run.id.String(), space)) + deleted
 			now.sizes[c.run] = c.layer
 		}
 
 		if c.volumes != "" {
-			c.anonymous = image.KeptLayerSize(c.volumes, space)
+			c.anonymous = image.KeptLayerSize(c.volumes, space) + deletedInVolumes
 		}
 		if c.size() > now.largest.size() {
 			now.largest = c.fileHolder

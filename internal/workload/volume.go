@@ -26,7 +26,8 @@ type Volume struct {
 }
 
 // SingleFile is the only entry of a volume that stands for one file. Containers mount that entry in place of the volume.
-// The spec does not record this, because only the machine that fills the volume can see the file.
+// The spec does not record this, because only the machine that fills the volume can see the file. The name means nothing in
+// a volume that was never filled, or that has other entries.
 const SingleFile = ".colloid-file"
 
 // Fill names a directory or a file that becomes the first content of a volume. The caller must copy them, because

@@ -56,7 +56,7 @@ var (
 
 	AlarmDiskFull = defineAlarm("disk-full",
 		"The disk on which a host keeps Colloid's data is full or nearly full.",
-		"Free some space, for example with `colloid images prune`, or enlarge the disk.")
+		"Look for large files on the host and delete them, or enlarge the disk. Colloid removes unused images by itself.")
 
 	AlarmJoinFailing = defineAlarm("join-failing",
 		"A host cannot join the cluster through the addresses in its `--join` option.",

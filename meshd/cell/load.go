@@ -76,7 +76,7 @@ const (
 
 // noteDisk updates the disk alarm from the current, unsmoothed usage.
 func (c *Cell) noteDisk(used int) {
-	const hint = "Free some space on that disk, for example with `colloid images prune`, or enlarge the disk."
+	const hint = "Free some space on that disk, or enlarge the disk. `du -xh --max-depth=3 / | sort -h` on the host shows the largest directories."
 	switch {
 	case used >= diskFull: // do not wait for a write to fail
 		c.alarms.raise(api.AlarmDiskFull.Critical("the disk of the state directory "+c.config.Directory+" is full",

@@ -97,7 +97,7 @@ func rootFillsTheDisks(t *testing.T, hosts int) {
 // awaitMount returns the host on which the service runs with its volume.
 func (l loneHost) awaitMount() *cluster.Host {
 	l.t.Helper()
-	l.awaitOn(l.host(1), "colloid exec shop-db -- /busybox true")
+	l.awaitOn(l.host(1), "colloid status | grep '^shop-db .* 1/1 '")
 	for _, h := range l.hosts.All {
 		if _, err := l.run(h, isVolumeMounted); err == nil {
 			return h

@@ -53,7 +53,7 @@ func newSoleOwner(t *testing.T) *soleOwner {
 
 func (o *soleOwner) Measure(int64, bool) replica.DiskSpace {
 	if o.isFull.Load() {
-		return replica.DiskSpace{Total: 1 << 30, Credit: -1 << 30}
+		return replica.DiskSpace{Total: 1 << 30, LosesFreedSpace: true}
 	}
 	return replica.DiskSpace{Total: 1 << 30, Room: 1<<30 - o.taken.Load(), Credit: 1 << 30}
 }

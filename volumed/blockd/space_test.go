@@ -75,12 +75,13 @@ func TestNoMountBeginsThatAProtectedSnapshotWouldBlock(t *testing.T) {
 
 func TestAnAbortedMountIsRepeatedOnlyWithMoreSpace(t *testing.T) {
 	o := newSoleOwner(t)
+	o.fill("a")
 	o.isFull.Store(true)
 	o.remount(2)
 	o.awaitGoal(holder.Mount)
 
 	written := make(chan error)
-	go func() { written <- o.Write(make([]byte, 512), 0) }()
+	go func() { written <- o.Write(make([]byte, 512), extentSize) }()
 	o.await("the abort", func() bool {
 		o.skipped.Add(int64(time.Second))
 		return o.aborted

@@ -185,7 +185,7 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 		}
 
 		mount.Source = filepath.Join(j.VolumeRoot, v.Name) // another process mounts it
-		mount.Source, err = partOf(mount.Source, v.Subpath, firstID)
+		mount.Source, err = partOf(mount.Source, v, firstID)
 		if err != nil {
 			return nil, fmt.Errorf("create %s in volume %s: %w", v.Subpath, v.Name, err)
 		}
@@ -212,22 +212,34 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 }
 
 // partOf returns the path to mount for a volume's directory. It creates a missing subpath, which belongs to owner.
-func partOf(volume, subpath string, owner uint32) (string, error) {
-	if file := filepath.Join(volume, workload.SingleFile); exists(file) {
-		return file, nil
+func partOf(volume string, v workload.Volume, owner uint32) (string, error) {
+	if v.AwaitData > 0 && hasOnlySingleFile(volume) {
+		return filepath.Join(volume, workload.SingleFile), nil
 	}
-	if subpath == "" {
+	if v.Subpath == "" {
 		return volume, nil
 	}
 
 	part := volume
-	for name := range strings.SplitSeq(subpath, "/") {
+	for name := range strings.SplitSeq(v.Subpath, "/") {
 		if err := safepath.MakeDirectory(part, name, int(owner)); err != nil {
 			return "", err
 		}
 		part = filepath.Join(part, name)
 	}
 	return part, nil
+}
+
+// hasOnlySingleFile tells a volume that stands for a file from a directory in which a container has used that name.
+func hasOnlySingleFile(volume string) bool {
+	directory, err := openDirectory(volume)
+	if err != nil {
+		return false
+	}
+	defer directory.Close()
+
+	entries, _ := directory.ReadDir(2) // an unreadable directory has none
+	return len(entries) == 1 && entries[0].Name() == workload.SingleFile && entries[0].Type().IsRegular()
 }
 
 // withoutCovered removes the nested mounts of the host that another mount of the container hides.

@@ -93,3 +93,26 @@ func TestSeedingDoesNotHoldUpAnotherVolume(t *testing.T) {
 		t.Errorf("the volumes were not filled side by side: %v", err)
 	}
 }
+
+func TestAContainerCannotTurnItsVolumeIntoAFile(t *testing.T) {
+	for name, c := range map[string]struct {
+		files     []string
+		awaitData uint16
+		want      string
+	}{
+		"a filled file":      {[]string{workload.SingleFile}, 1, workload.SingleFile},
+		"a filled directory": {[]string{workload.SingleFile, "table"}, 1, ""},
+		"a named volume":     {[]string{workload.SingleFile}, 0, ""},
+	} {
+		volume := t.TempDir()
+		for _, file := range c.files {
+			if err := os.WriteFile(filepath.Join(volume, file), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		if got, err := partOf(volume, workload.Volume{AwaitData: c.awaitData}, 0); got != filepath.Join(volume, c.want) {
+			t.Errorf("%s: the container gets %s, %v", name, got, err)
+		}
+	}
+}
