@@ -1,10 +1,14 @@
 package e2e
 
 import (
+	"encoding/json"
 	"fmt"
+	"io"
 	"regexp"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
@@ -117,4 +121,64 @@ func (l loneHost) expectShortage(marker string) {
 
 	// A mount that waits for space would be stuck in this step.
 	l.onAll("for i in 1 2 3 4 5; do sleep 1; if pgrep -af '[m]ountd mount ' || " + isVolumeMounted + "; then exit 1; fi; done")
+}
+
+func (f *backupFixture) deleteSnapshots() {
+	var history struct{ Snapshots []struct{ ID string } }
+	f.must(json.Unmarshal([]byte(f.volume(0, "history", "-o", "json")), &history))
+	for _, s := range history.Snapshots {
+		f.volume(0, "rm-snapshot", s.ID)
+	}
+}
+
+// An operator's deletion stands in for an eviction, whose instant a test cannot choose.
+func TestExportsAndBackupsThatLoseTheirSnapshot(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startDiskBackups(t, "1g")
+	f.now()
+	f.fill("large", 80)
+
+	var complaint strings.Builder
+	export := f.owner.CLI(t.Context(), "volumes", "export", "db", "-")
+	export.Stderr = &complaint
+	archive, err := export.StdoutPipe()
+	f.must(err)
+	f.must(export.Start())
+	_, err = io.CopyN(io.Discard, archive, 1<<20)
+	f.must(err)
+
+	f.deleteSnapshots()
+	io.Copy(io.Discard, archive)
+	if err := export.Wait(); err == nil || !strings.Contains(complaint.String(), "deleted it while it was being read") {
+		t.Errorf("the export has ended with %v: %s", err, &complaint)
+	}
+
+	for _, file := range []string{"segments", "differences"} {
+		saved := make(chan error, 1)
+		go func() {
+			_, err := f.owner.Command(t.Context(), "backups", "now", fmt.Sprint("--full=", file == "segments"))
+			saved <- err
+		}()
+
+		_, restic := f.awaitRestic("--stdin-filename=" + file)
+		f.must(unix.Kill(restic, unix.SIGSTOP))
+		f.deleteSnapshots()
+		f.must(unix.Kill(restic, unix.SIGCONT))
+		f.must(<-saved)
+
+		f.inVolume("cksum large >sum")
+		id := savedID(f.backup(0, "now"))
+		f.inVolume("echo wrong >>large")
+		f.backup(0, "volume", "restore", "db", "--from", id, "--yes")
+		f.served(f.Running(), "ok")
+		f.inVolume("cksum large | cmp - sum")
+
+		f.backup(0, "now")
+		f.fill("large", 12)
+	}
 }
