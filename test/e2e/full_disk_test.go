@@ -17,12 +17,12 @@ import (
 // startFiller runs a process of root that takes all free space, and whatever is freed later. It also runs after a boot.
 const startFiller = `cat >/etc/systemd/system/filler.service <<END
 [Service]
-ExecStart=/bin/sh -c 'while :; do fallocate -l 1T /var/huge.log 2>/dev/null; sleep 0.3; done'
+ExecStart=/bin/sh -c 'while :; do fallocate -l 1T /var/huge.log; cat /dev/zero >>/var/huge.log; sleep 0.5; done 2>/dev/null'
 [Install]
 WantedBy=multi-user.target
 END
 systemctl -q enable filler; sync -f /etc; systemctl start filler
-until [ $(stat -f -c %f /) -lt 8192 ]; do sleep 0.1; done`
+until [ $(stat -f -c %f /) -lt 32768 ]; do sleep 0.1; done`
 
 const (
 	isVolumeMounted = "grep -q shop-data-0/live /proc/mounts"
@@ -56,7 +56,15 @@ func rootFillsTheDisks(t *testing.T, hosts int) {
 	l.awaitOn(owner, "colloid volumes | grep ' ok '")
 
 	l.step("no write waits for long", func() {
-		l.onAll(startFiller)
+		// The owner comes last, because the volume would leave it for a host with space.
+		for _, h := range l.hosts.All {
+			if h != owner {
+				l.on(h, startFiller)
+				l.awaitAlarm(owner, " MiB on "+h.Name)
+			}
+		}
+
+		l.on(owner, startFiller)
 		l.on(owner, inData(overwriteTable+" && exit 1; test $? != 124"))
 		l.expectShortage("precious")
 	})

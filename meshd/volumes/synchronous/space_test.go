@@ -64,7 +64,12 @@ func TestOnlyAMountedVolumeIsAskedToDeleteFiles(t *testing.T) {
 		c.c.HelperStatus(owner)
 		c.wait(time.Second)
 
-		hint := c.alarm(api.AlarmVolumeCannotGrow).Hint
+		alarm := c.alarm(api.AlarmVolumeCannotGrow)
+		if strings.Contains(alarm.Text, "cannot be mounted") == isMounted {
+			t.Errorf("mounted: %t, but the alarm says %q", isMounted, alarm.Text)
+		}
+
+		hint := alarm.Hint
 		if strings.Contains(hint, "Deleting files in a volume helps") != isMounted {
 			t.Errorf("mounted: %t, but the hint is %q", isMounted, hint)
 		}

@@ -786,8 +786,11 @@ func newWorld(seed uint64, ignoreSync bool, counts map[string]int) *world {
 
 // awaitRecovery runs until the volume is whole and has acknowledged further flushes.
 func (w *world) awaitRecovery() {
+	// The last fault may hang a disk and then restart a lone voter, which lets no other vote for a long lease.
+	const timeout = time.Minute + longLeaseTime
+
 	flushes := w.counts["flushes"]
-	for deadline := w.now + time.Minute; w.failure == nil && (!w.settled() || w.counts["flushes"] < flushes+20); {
+	for deadline := w.now + timeout; w.failure == nil && (!w.settled() || w.counts["flushes"] < flushes+20); {
 		w.runFor(time.Second)
 		if w.now > deadline {
 			w.failf("the volume does not recover:%s", w.describe())
