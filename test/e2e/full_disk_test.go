@@ -60,7 +60,7 @@ func rootFillsTheDisks(t *testing.T, hosts int) {
 		for _, h := range l.hosts.All {
 			if h != owner {
 				l.on(h, startFiller)
-				l.awaitAlarm(owner, " MiB on "+h.Name)
+				l.awaitAlarm(owner, h.Name+" has free space for only 0 MiB")
 			}
 		}
 
