@@ -56,54 +56,68 @@ func rootFillsTheDisks(t *testing.T, hosts int) {
 	l.awaitOn(owner, "colloid volumes | grep ' ok '")
 
 	l.step("no write waits for long", func() {
-		// The owner comes last, because the volume would leave it for a host with space.
-		for _, h := range l.hosts.All {
-			if h != owner {
-				l.on(h, startFiller)
-				l.awaitAlarm(owner, h.Name+" has free space for only 0 MiB")
-			}
-		}
-
-		l.on(owner, startFiller)
-		l.on(owner, inData(overwriteTable+" && exit 1; test $? != 124"))
-		l.expectShortage("precious")
-	})
-
-	l.step("a power cut", func() {
-		l.check(l.hosts.Each(func(h *cluster.Host) error { return h.PowerOff() }))
-		l.check(l.hosts.Each(func(h *cluster.Host) error { return h.PowerOn(t.Context()) }))
+		l.fillEndingWith(owner, "true")
+		l.awaitAlarm(owner, "the volume cannot grow")
+		l.on(owner, inData("sleep 3; "+overwriteTable+" && exit 1; test $? != 124"))
 		l.expectShortage("precious")
 	})
 
 	l.step("commands", func() {
-		l.expect(1, "colloid volumes snapshot shop-data", "disk is")
+		l.expect(1, "colloid volumes snapshot shop-data", "a disk is full")
 		l.shell("colloid volumes export shop-data - --stop | tar -xO --wildcards '*marker'", "precious")
 		l.shell("colloid volumes rm-snapshot shop-data "+spare, "deleted")
 		l.shell("colloid volumes restore shop-data "+kept+" --no-undo --yes", "restored")
 		l.expectShortage("before")
+		owner = l.freeAdvisedSpace("before")
+		l.awaitOn(owner, "colloid volumes | grep ' ok '")
 	})
 
-	l.step("an export without Colloid", func() {
-		l.on(owner, `systemctl stop colloid-blockd
+	// A busy volume has accepted writes for which the disk then has no space, not even in the replay after a power cut.
+	l.step("a power cut", func() {
+		l.on(owner, inData("echo newest >marker; sync -f ."))
+		l.fillEndingWith(owner, inData("dd if=/dev/urandom of=upload bs=1M count=600 oflag=dsync >/dev/null 2>&1 & sleep 0.5"))
+		l.awaitAlarm(owner, "takes no writes")
+
+		l.check(l.hosts.Each(func(h *cluster.Host) error { return h.PowerOff() }))
+		l.check(l.hosts.Each(func(h *cluster.Host) error { return h.PowerOn(t.Context()) }))
+		l.expectShortage("newest")
+		l.on(owner, `systemctl stop colloid-blockd.socket colloid-blockd
 			/usr/lib/colloid/blockd export /var/lib/colloid/blockd/groups/shop-data-0 /dev/shm/image
-			grep -qa before /dev/shm/image; rm /dev/shm/image; systemctl start colloid-blockd`)
+			grep -qa newest /dev/shm/image; rm /dev/shm/image; systemctl start colloid-blockd`)
+		l.freeAdvisedSpace("newest")
 	})
 
-	l.step("the advised amount ends the shortage", func() {
-		for _, h := range l.hosts.All {
-			l.awaitAlarm(owner, " MiB on "+h.Name)
-		}
+	l.shell("colloid volumes history shop-data", kept)
+}
 
-		status := l.awaitAlarm(owner, "cannot be mounted")
-		for _, h := range l.hosts.All {
-			amount := regexp.MustCompile(`(\d+) MiB on ` + h.Name).FindStringSubmatch(status)[1]
-			l.on(h, fmt.Sprintf("systemctl stop filler; truncate -s -%sM /var/huge.log", amount))
+// fillEndingWith fills all disks. The owner comes last, after a script, because the volume would leave it for a host with space.
+func (l loneHost) fillEndingWith(owner *cluster.Host, script string) {
+	l.t.Helper()
+	for _, h := range l.hosts.All {
+		if h != owner {
+			l.on(h, startFiller)
+			l.awaitAlarm(owner, h.Name+" has free space for only 0 MiB")
 		}
+	}
 
-		owner = l.awaitMount()
-		l.on(owner, inData("grep before marker; "+overwriteTable))
-		l.shell("colloid volumes history shop-data", kept)
-	})
+	l.on(owner, script+"\ncd /\n"+startFiller)
+}
+
+// freeAdvisedSpace frees as much as status asks for, and returns the host on which the service then runs.
+func (l loneHost) freeAdvisedSpace(marker string) *cluster.Host {
+	l.t.Helper()
+	amounts := map[*cluster.Host]string{}
+	for _, h := range l.hosts.All {
+		advice := regexp.MustCompile(`(\d+) MiB on ` + h.Name)
+		amounts[h] = advice.FindStringSubmatch(l.awaitAlarm(h, " MiB on "+h.Name))[1]
+	}
+	for h, amount := range amounts {
+		l.on(h, fmt.Sprintf("systemctl stop filler; truncate -s -%sM /var/huge.log", amount))
+	}
+
+	owner := l.awaitMount()
+	l.on(owner, inData("grep "+marker+" marker; "+overwriteTable))
+	return owner
 }
 
 // awaitMount returns the host on which the service runs with its volume.

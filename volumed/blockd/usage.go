@@ -216,7 +216,7 @@ func (v *volume) suggestDeletion(h *blockpb.History) {
 	const worthMiB = 16
 
 	protected := v.usage.ranking.protected()
-	if len(protected) == 0 || (h.ProtectedMib < worthMiB && !v.isOutOfSpace()) {
+	if len(protected) == 0 || v.isJammed() || (h.ProtectedMib < worthMiB && !v.isOutOfSpace()) {
 		return
 	}
 
