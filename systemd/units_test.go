@@ -83,7 +83,7 @@ func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
 }
 
 func TestUnitsAreHardened(t *testing.T) {
-	tenths := map[string]int{"meshd": 15, "bpfd": 30, "gwd": 30, "edged": 20, "notifyd": 20, "volumed": 40, "runnerd": 70}
+	tenths := map[string]int{"meshd": 16, "bpfd": 30, "gwd": 30, "edged": 20, "notifyd": 20, "volumed": 40, "runnerd": 70}
 	tenths["console"], tenths["metrics"], tenths["controld"] = 20, 20, 20
 	tenths["blockd"], tenths["mountd"] = 20, 50
 	tenths["backup"], tenths["witness"] = 20, 15
@@ -93,6 +93,15 @@ func TestUnitsAreHardened(t *testing.T) {
 		limit := tenths[strings.TrimSuffix(strings.TrimPrefix(unit, "colloid-"), ".service")]
 		report := analyze(t, "security", "--offline=true", fmt.Sprint("--threshold=", limit), "./"+unit)
 		t.Log(report[strings.LastIndex(report, "\n")+1:])
+	}
+}
+
+// Older versions of systemd build a private /dev below /tmp.
+func TestDaemonsCanStartOnAFullDisk(t *testing.T) {
+	for _, name := range []string{"meshd", "runnerd", "bpfd", "gwd", "edged", "volumed", "blockd", "mountd", "notifyd", "controld"} {
+		if unit := "colloid-" + name + ".service"; len(values(t, unit, "PrivateDevices")) > 0 {
+			t.Errorf("%s has PrivateDevices: use DevicePolicy=closed", unit)
+		}
 	}
 }
 

@@ -81,9 +81,9 @@ func rootFillsTheDisks(t *testing.T, hosts int) {
 		l.check(l.hosts.Each(func(h *cluster.Host) error { return h.PowerOff() }))
 		l.check(l.hosts.Each(func(h *cluster.Host) error { return h.PowerOn(t.Context()) }))
 		l.expectShortage("newest")
-		l.on(owner, `systemctl stop colloid-blockd.socket colloid-blockd
+		l.on(owner, `systemctl stop colloid.target; while pgrep -x blockd; do sleep 0.2; done
 			/usr/lib/colloid/blockd export /var/lib/colloid/blockd/groups/shop-data-0 /dev/shm/image
-			grep -qa newest /dev/shm/image; rm /dev/shm/image; systemctl start colloid-blockd`)
+			grep -qa newest /dev/shm/image; rm /dev/shm/image; systemctl start colloid.target`)
 		l.freeAdvisedSpace("newest")
 	})
 
