@@ -9,7 +9,9 @@ func (c *cell) scrub(status *Status) {
 
 	if status.ChecksumErrors > 0 {
 		c.counts["reported disks"]++
-		if !c.rotten {
+		if c.disk.hasLostWrite { // a scrub can get there before the failed sync has stopped the replica
+			c.counts["found lost writes"]++
+		} else if !c.rotten {
 			c.failf("cell %d reports %d checksum errors of a sound disk", c.number, status.ChecksumErrors)
 		}
 	}

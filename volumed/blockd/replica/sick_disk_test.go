@@ -18,12 +18,13 @@ const (
 
 // sickness holds the faults of a disk that reports errors.
 type sickness struct {
-	random      *rand.Rand
-	failsSyncs  bool
-	failsReads  bool // of all pages that are not dirty
-	hasFailed   bool // an operation has returned an error
-	evictChance float64
-	delay       time.Duration // of each operation in the background
+	random       *rand.Rand
+	failsSyncs   bool
+	failsReads   bool // of all pages that are not dirty
+	hasFailed    bool // an operation has returned an error
+	hasLostWrite bool // a sync has failed in the present process
+	evictChance  float64
+	delay        time.Duration // of each operation in the background
 }
 
 // sickFile holds the faults of one file.
@@ -53,6 +54,7 @@ func (f *simFile) failSync() error {
 
 	clear(f.cached)
 	f.disk.hasFailed = true
+	f.disk.hasLostWrite = true
 	return syscall.EIO
 }
 

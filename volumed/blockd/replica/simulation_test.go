@@ -275,6 +275,7 @@ func (c *cell) stop(powerCut bool) {
 	c.replica = nil
 	c.disk.fuse = 0
 	c.disk.blown = false
+	c.disk.hasLostWrite = false
 	if powerCut {
 		c.counts["power cuts"]++
 		c.counts["lost sectors"] += c.disk.cutPower(c.random)
@@ -843,7 +844,7 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 	}
 
 	t.Log(counts)
-	if counts["repair replies"] > 0 {
+	if counts["repair replies"] > 0 && counts["found lost writes"] == 0 {
 		t.Error("sound disks have needed repairs")
 	}
 	for _, name := range []string{"copied extents", "copied entries", "resumed copies", "full disks", "starved replays",
