@@ -227,9 +227,9 @@ type imageFile struct {
 	volume *volume
 }
 
-// Allocate fails before the disk is full.
+// Allocate fails before the disk is full, except in a replay, most of whose extents already have their space.
 func (f imageFile) Allocate(offset, length int64) error {
-	if !f.volume.daemon.disk.mayAllocate(f.volume, length) {
+	if !f.volume.isReplaying.Load() && !f.volume.daemon.disk.mayAllocate(f.volume, length) {
 		return unix.ENOSPC
 	}
 	return f.joinedFile.Allocate(offset, length)

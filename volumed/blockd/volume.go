@@ -49,6 +49,7 @@ type volume struct {
 	want             atomic.Pointer[blockpb.Desired] // nil until meshd has sent a command
 	status           atomic.Pointer[blockpb.Status]  // nil until the first attempt to open the replica
 	isResting        atomic.Bool                     // Daemon.beat has taken over from its ticks
+	isReplaying      atomic.Bool                     // the replica is being opened
 	busySince        atomic.Int64                    // when run last woke, or 0 while it sleeps
 	evictable        atomic.Int64                    // see replica.Space.Evictable; 0 without a leader
 	superseded       atomic.Int64                    // see replica.Space.Superseded
@@ -308,6 +309,8 @@ func (v *volume) open() error {
 
 	stored := files.store()
 	stored.Image = imageFile{files.wholeImage(), v}
+	v.isReplaying.Store(true)
+	defer v.isReplaying.Store(false)
 
 	v.do(func() {
 		var r *replica.Replica
