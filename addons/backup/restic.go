@@ -325,7 +325,8 @@ func (r *repository) list(ctx context.Context) (catalog, error) {
 func (r *repository) create(ctx context.Context) error {
 	// A missing directory is probably on a disk that is not mounted.
 	if _, err := os.Stat(r.policy.Destination); filepath.IsAbs(r.policy.Destination) && err != nil {
-		return fmt.Errorf("%w: create the directory, and give it to the user colloid-backup", err)
+		return fmt.Errorf("%w: create the directory, and give it to the user colloid-backup. "+
+			"Under systemd, it must be in /var/backups/colloid", err)
 	}
 	return r.runWithin(ctx, shortTimeout, nil, "init")
 }

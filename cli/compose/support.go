@@ -136,7 +136,7 @@ func (p *Project) checkProject() {
 		unique("volume", name, NativeName(p.model.Volumes[name].Name))
 		p.checkKeys("volume "+name, "", p.model.Volumes[name], volumeSupport)
 		if p.model.Volumes[name].External {
-			p.warn("volume "+name, "external", "Docker's volumes are not visible; it starts empty unless the cluster has it")
+			p.warn("volume "+name, "external", "it starts empty unless the cluster has it, or a move from Docker fills it")
 		}
 	}
 

@@ -2,6 +2,7 @@ package dockercmd
 
 import (
 	"fmt"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -74,7 +75,7 @@ func (r *router) refuseVolume(project *moved.Project, name string) step {
 }
 
 // mentions are the words of a command line that may name containers and volumes.
-type mentions struct{ containers, volumes []string }
+type mentions struct{ containers, volumes, networks []string }
 
 // refuseMentions refuses a command that names a listed container or volume, and passes any other to Docker.
 func (r *router) refuseMentions(command string, m mentions) []step {
@@ -89,7 +90,23 @@ func (r *router) refuseMentions(command string, m mentions) []step {
 			return []step{r.refuseVolume(project, name)}
 		}
 	}
-	return r.unchanged()
+	return []step{toDocker{r.arguments, r.warningOf(m)}}
+}
+
+// warningOf returns what a container with some mentions no longer reaches, or "". It may also serve Docker's own projects.
+func (r *router) warningOf(m mentions) string {
+	for _, project := range r.list {
+		isAllVolumes := func(source string) bool { return path.IsAbs(source) && path.Base(source) == "volumes" }
+		if len(project.Volumes) > 0 && slices.ContainsFunc(m.volumes, isAllVolumes) {
+			return "project " + project.Name + " has moved to Colloid, and Docker's copy of its volumes is as old as the move"
+		}
+
+		if slices.ContainsFunc(m.networks, func(name string) bool { return strings.HasPrefix(name, project.Name+"_") }) {
+			return fmt.Sprintf("project %s has moved to Colloid, so its services are not in Docker's network\n"+
+				"  To run a command in their network, use `docker compose run SERVICE COMMAND` in %s.", project.Name, project.Directory)
+		}
+	}
+	return ""
 }
 
 // mentionsIn returns the mentions of a command whose arguments are mostly containers, or mostly volumes. Containers are often
@@ -134,6 +151,8 @@ func mentionsInRun(arguments []string) (m mentions) {
 		case "--network", "--net", "--pid", "--ipc":
 			if first == "container" {
 				m.containers = append(m.containers, rest)
+			} else {
+				m.networks = append(m.networks, first)
 			}
 		case "-v", "--volume":
 			m.volumes = append(m.volumes, volumePath.ReplaceAllString(first, "$1"))

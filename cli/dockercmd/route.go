@@ -121,7 +121,12 @@ func (r *router) command(name string, arguments []string) []step {
 		return r.changeImages(name, arguments)
 	case "run", "create":
 		return r.refuseMentions(name, mentionsInRun(arguments))
-	case "attach", "checkpoint", "diff", "events", "export", "network", "port", "rename", "stats", "top", "update", "volume":
+	case "stats":
+		if !slices.ContainsFunc(arguments, func(word string) bool { _, c := r.list.Container(word); return c != nil }) {
+			return []step{toDocker{r.arguments, "Docker does not see the containers that have moved to Colloid; see `colloid stats`"}}
+		}
+		return r.refuseMentions(name, mentionsIn(name, arguments))
+	case "attach", "checkpoint", "diff", "events", "export", "network", "port", "rename", "top", "update", "volume":
 		return r.refuseMentions(name, mentionsIn(name, arguments))
 	}
 	return r.unchanged()

@@ -133,7 +133,7 @@ func (d *Data) list(ignores func(error) bool) (entries []Entry, err error) {
 	err = d.walk(".", ignores, func(e Entry) error {
 		fullName := filepath.Join(d.Root, e.Name)
 		if e.Info.Mode()&fs.ModeDevice != 0 {
-			return fmt.Errorf("%s is a device node, which a volume cannot store", fullName)
+			return fmt.Errorf("%s is a device node, which a volume cannot store\n  Delete it, and let the service create it at its start.", fullName)
 		}
 
 		if id, isShared := sharedInode(e.Info); isShared {

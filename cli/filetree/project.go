@@ -319,7 +319,11 @@ func (p *Project) ReadDirectory(source, target string, hidden []string) ([]workl
 	}
 	defer directory.Close()
 
-	return read(directory.Name(), target, hidden)
+	files, err := read(directory.Name(), target, hidden)
+	if errors.Is(err, fs.ErrPermission) {
+		err = fmt.Errorf("%w; the files of a read-only mount are sent by your account, so give it read access", err)
+	}
+	return files, err
 }
 
 // WithLinks returns a directory and those of its entries that are links, as a list for Project.Private.

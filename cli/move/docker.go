@@ -28,6 +28,8 @@ const (
 	labelNumber    = "com.docker.compose.container-number"
 	labelOneOff    = "com.docker.compose.oneoff"
 	labelDirectory = "com.docker.compose.project.working_dir"
+	labelFiles     = "com.docker.compose.project.config_files"     // separated by commas
+	labelEnvFiles  = "com.docker.compose.project.environment_file" // likewise
 
 	// labelPlaceholder has the name of the moved project for which a container keeps a name.
 	labelPlaceholder = "net.colloid.moved"
@@ -41,10 +43,15 @@ type container struct {
 	Config struct {
 		Image  string // the name
 		Labels map[string]string
+		Env    []string
+		Cmd    []string
 	}
 	State struct {
-		Running   bool // also while it is paused or about to be restarted
-		StartedAt string
+		Running    bool // also while it is paused or about to be restarted
+		Restarting bool
+		Health     struct{ Status string }
+		Pid        int
+		StartedAt  string
 	}
 	HostConfig struct {
 		RestartPolicy restartPolicy
@@ -55,7 +62,9 @@ type container struct {
 		Sysctls       map[string]string
 	}
 	Mounts          []mount
-	NetworkSettings struct{ Networks map[string]struct{} }
+	NetworkSettings struct {
+		Networks map[string]struct{ IPAddress, GlobalIPv6Address string }
+	}
 
 	isDamaged bool // see listContainers for the fields that are known
 }
@@ -114,6 +123,8 @@ type dockerImage struct {
 	Config           struct {
 		Labels  map[string]string
 		Volumes map[string]struct{}
+		Env     []string
+		Cmd     []string
 	}
 }
 

@@ -54,6 +54,7 @@ type Move struct {
 	// isUnfinished is set if an attempt has begun, and has released nothing.
 	isUnfinished bool
 	images       map[string]*operator.Resolved // by the key of the workload
+	hostPorts    []uint64                      // of this host's programs to which the containers are connected
 	attempt      plan.Move
 	remarks      []string // for the end of the output
 }
@@ -119,7 +120,7 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 	}
 
 	switch {
-	case !m.isUnfinished && !m.isInDocker(state):
+	case !m.isUnfinished && !m.isInDocker(state) && !m.hasRunInDocker(ctx, state):
 		return nil, m.refuseFlag("Docker has no project " + name + "\n  To start a new project, leave out --from-docker.")
 	case !r.MayMove:
 		return nil, exit.Rejected("Docker has the project " + name + " on this host\n" +
@@ -255,6 +256,35 @@ func (m *Move) isInDocker(state projectState) bool {
 	})
 }
 
+// hasRunInDocker reports whether a project of which Docker has no trace has run there nevertheless. Only the operator knows that
+// of a project whose data is all in directories, after `docker compose down`.
+func (m *Move) hasRunInDocker(ctx context.Context, state projectState) bool {
+	if len(state.specs) > 0 || !m.MayMove || !m.survey.hasPaths() {
+		return false
+	}
+	if m.Confirmed != "" {
+		return true
+	}
+
+	isLikely := slices.ContainsFunc(m.Workloads, func(d plan.Desired) bool {
+		if !mountsExistingPath(d) {
+			return false
+		}
+		image, _ := m.imageOf(ctx, d) // this only decides about a question
+		return image != nil
+	})
+
+	name := m.Project.Spelling
+	if isLikely && m.app.IsInteractive() {
+		return m.app.Ask("Docker has an image of %s, but no container. Has the project run under Docker on this host? [y/N]", name) == client.Yes
+	}
+	if isLikely {
+		m.app.TalkOnce("warning: Docker has no container of %s, so this is no move, and docker commands do not reach the project\n"+
+			"  For a project that has run under Docker, the first deploy needs %s.", name, cmdline.Format("--from-docker=%s", name))
+	}
+	return false
+}
+
 // check returns all refusals that need no plan.
 func (m *Move) check(ctx context.Context, state projectState) error {
 	info, err := m.docker.info(ctx)
@@ -263,6 +293,10 @@ func (m *Move) check(ctx context.Context, state projectState) error {
 	}
 	if err := m.survey.check(); err != nil {
 		return exit.Wrap("look at Docker's data", err)
+	}
+
+	if err := m.checkContainers(ctx); err != nil {
+		return exit.Wrap("look at Docker's containers", err)
 	}
 
 	refusals := slices.Concat(m.survey.refusals, state.obstacles(m.Project.Spelling, m.Workloads))

@@ -33,7 +33,7 @@ func (m *Move) Resume(ctx context.Context, s *client.Session) error {
 	return nil
 }
 
-// completeRelease turns the edge on, and gives root its key. The project runs in any case, so a failure becomes a remark.
+// completeRelease turns the edge on, and gives out the keys. The project runs in any case, so a failure becomes a remark.
 func (m *Move) completeRelease(ctx context.Context, s *client.Session) {
 	state, err := m.readState(s)
 	if err != nil {
@@ -48,7 +48,7 @@ func (m *Move) completeRelease(ctx context.Context, s *client.Session) {
 		}
 	}
 
-	if err := movedcmd.GrantRootKey(ctx, m.app, slices.Collect(maps.Values(state.specs))); err != nil {
+	if err := movedcmd.GrantKeys(ctx, m.app, slices.Collect(maps.Values(state.specs))); err != nil {
 		m.remark("warning: %v", err)
 	}
 }

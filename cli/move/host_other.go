@@ -13,3 +13,5 @@ func detach(*exec.Cmd) {}
 func isDenied(string) bool { return false }
 
 func lock(string) (unlock func(), err error) { return nil, exit.ErrNotLinux }
+
+func readSockets() sockets { return sockets{} }

@@ -114,6 +114,10 @@ func (j *journal) returnToDocker(ctx context.Context, a *client.App, docker *eng
 		return err
 	}
 
+	// The project runs. A journal that still lists its containers only makes a later attempt start them once more.
 	j.Containers = nil
-	return j.save(a)
+	if err := j.save(a); err != nil {
+		a.Talk("warning: %v", err)
+	}
+	return nil
 }

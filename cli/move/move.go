@@ -345,7 +345,18 @@ func (m *Move) stopDocker(ctx context.Context) (time.Time, error) {
 	}
 
 	m.survey.sources = planned.sources
-	return stoppedAt, cmp.Or(m.journal.save(m.app), m.checkStopped(m.survey.own))
+	if err := cmp.Or(m.journal.save(m.app), m.checkStopped(m.survey.own)); err != nil {
+		return stoppedAt, err
+	}
+
+	// Redis, for one, writes its first file when it stops.
+	if err := m.survey.checkUndeclared(); err != nil {
+		return stoppedAt, exit.Wrap("look at Docker's data", err)
+	}
+	if len(m.survey.refusals) > 0 {
+		return stoppedAt, exit.Errorf(exit.Failed, "%s", m.survey.refusals[0])
+	}
+	return stoppedAt, nil
 }
 
 // checkStopped fails if one of the project's containers runs, or has been created or started since the stop.

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -69,6 +67,10 @@ func (m *Move) propose(ctx context.Context, s *client.Session, goal plan.Goal, d
 
 	var advice []string
 	p.policy, advice = deploy.DividePolicy(ctx, s, p.change.Steps, m.survey.hasPrivilege)
+	for _, port := range m.hostPorts {
+		p.policy = with(p.policy, fmt.Sprint("allow_host_port ", port))
+	}
+
 	filler := m.fillerOf(p.change, d)
 	refusals := filler.CheckImports(ctx, s)
 	if len(refusals) == 0 {
@@ -116,22 +118,13 @@ func (m *Move) edgeObstacles() (refusals []string) {
 	for _, number := range []uint16{80, 443} {
 		publishes := func(c container) bool { return c.State.Running && c.publishes(workload.Port{Host: number}) }
 		isOwn := func(c container) bool { return publishes(c) || (c.State.Running && c.HostConfig.NetworkMode == "host") }
-		isTaken := slices.ContainsFunc(m.survey.others, publishes) || (isListening(number) && !slices.ContainsFunc(m.survey.own, isOwn))
+		isTaken := slices.ContainsFunc(m.survey.others, publishes) || (readSockets().isListening(uint64(number)) && !slices.ContainsFunc(m.survey.own, isOwn))
 		if isTaken {
 			refusals = append(refusals, fmt.Sprintf("the project's ingress lines need port %d, which a server outside the project has\n"+
 				"  Stop that server. Or remove the ingress lines, publish a port, and send that server's requests there.", number))
 		}
 	}
 	return refusals
-}
-
-// isListening reports whether a socket of this host accepts TCP connections on a port.
-func isListening(port uint16) bool {
-	listener := regexp.MustCompile(fmt.Sprintf(`(?m)^ *\d+: [0-9A-F]+:%04X [0-9A-F:]+ 0A `, port))
-	return slices.ContainsFunc([]string{"/proc/net/tcp", "/proc/net/tcp6"}, func(table string) bool {
-		text, _ := os.ReadFile(table) // the host may lack IPv6
-		return listener.Match(text)
-	})
 }
 
 // show prints the plan.
@@ -145,6 +138,7 @@ func (m *Move) show(ctx context.Context, p proposal) error {
 	m.section("Data, of which Docker keeps its copy:", m.describeData(p))
 	m.section("Images that are sent from Docker:", m.describeImages(p.change.Steps))
 	m.section("Files outside volumes, which are NOT moved, but saved in an image:", outside)
+	m.section("Stopped containers whose services run again, as after `docker compose up`:", m.describeStopped())
 	m.section("Changes to this host:", m.describeHost(p))
 	m.section("What stops working:", m.describeLosses())
 	return nil
@@ -233,6 +227,18 @@ func changedFiles(c container, diff string) (files []string) {
 	return files
 }
 
+func (m *Move) describeStopped() (lines []string) {
+	for _, c := range m.survey.own {
+		if d := m.survey.workloadOf(c); !c.State.Running && d.Spec.Replicas > 0 {
+			lines = append(lines, c.Name)
+		}
+	}
+	if len(lines) > 0 {
+		lines = append(lines, "To leave one out, remove its container, and give its service a profile.")
+	}
+	return lines
+}
+
 func (m *Move) describeHost(p proposal) (lines []string) {
 	for _, statement := range p.policy {
 		lines = append(lines, "add `"+statement+"` to runnerd's policy")
@@ -240,15 +246,13 @@ func (m *Move) describeHost(p proposal) (lines []string) {
 	if p.needsEdge {
 		lines = append(lines, "turn on the edge, which serves the ingress lines on ports 80 and 443")
 	}
-	if line := movedcmd.DescribeRootKey(m.app, specsOf(p.change.Steps)); line != "" {
-		lines = append(lines, line)
-	}
+	lines = append(lines, movedcmd.DescribeKeys(m.app, specsOf(p.change.Steps))...)
 	if links := moved.PlanLinks(m.app.Variable); p.links {
 		lines = append(lines, links.Describe()...)
 	}
 
 	if count := len(m.survey.own); count > 0 {
-		lines = append(lines, "stop "+output.Counted(count, "container")+", and remove them once Colloid runs the project")
+		lines = append(lines, "remove Docker's "+output.Counted(count, "container")+" once Colloid runs the project")
 	}
 	return append(lines, "take the containers' names with placeholders, so that Docker cannot start the project on its old data")
 }
@@ -261,6 +265,13 @@ func (m *Move) describeLosses() (lines []string) {
 		if from := m.survey.sources[name]; from.volume == "" && !from.isMissing {
 			lines = append(lines, "the services no longer share "+from.path+" with this host, so a backup of that path gets no new data")
 		}
+	}
+
+	lines = append(lines, "connections from the services to programs on this host, such as a database or a mail server, unless their port is allowed\n"+
+		"  To allow one, run `colloid cluster policy add runnerd 'allow_host_port PORT'`.")
+	if others := movedcmd.AccountsWithoutKeys(m.app); len(others) > 0 {
+		lines = append(lines, "`docker ps`, and docker commands for this project, for "+strings.Join(others, ", ")+" of the group docker\n"+
+			"  To give such an account access, follow the guide \"Keep your docker commands after a move\".")
 	}
 	return append(lines, m.survey.warnings...)
 }

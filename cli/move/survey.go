@@ -2,7 +2,9 @@ package move
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path"
@@ -48,7 +50,7 @@ func (s *survey) warn(format string, arguments ...any) {
 	s.warnings = with(s.warnings, fmt.Sprintf(format, arguments...))
 }
 
-// refuseUnlessForced refuses what breaks another container, and is no danger to the project's data.
+// refuseUnlessForced refuses what the operator may have intended, or may be able to bear.
 func (s *survey) refuseUnlessForced(problem, remedy string) {
 	if s.force {
 		s.warn("%s", problem)
@@ -96,6 +98,20 @@ func (s *survey) isRunning() bool {
 	return slices.ContainsFunc(s.own, func(c container) bool { return c.State.Running })
 }
 
+// hasPaths reports whether the project mounts a path that exists. After `docker compose down`, that may be all that is left of it.
+func (s *survey) hasPaths() bool {
+	return slices.ContainsFunc(s.workloads, mountsExistingPath)
+}
+
+func mountsExistingPath(d plan.Desired) bool {
+	for _, declared := range d.Sources {
+		if _, err := os.Lstat(declared.Directory); !errors.Is(err, fs.ErrNotExist) {
+			return true
+		}
+	}
+	return false
+}
+
 // hasDataOf reports whether Docker may have data for one of a workload's volumes.
 func (s *survey) hasDataOf(d plan.Desired, v workload.Volume) bool {
 	return len(s.mountsAt(d, v.MountPath)) > 0 || s.volumeNamed(v.Name) != nil
@@ -132,7 +148,7 @@ func (s *survey) checkDirectory() {
 	here := s.project.Model().WorkingDir
 	for _, c := range s.own {
 		there := c.Config.Labels[labelDirectory]
-		if there != "" && !isSameDirectory(here, there) {
+		if there != "" && !isSameFile(here, there) {
 			s.refuse("Docker's project %s was started in %s, and not in %s\n"+
 				"  To move that project, run the command in its directory. If yours is another project, give it another name with -p.",
 				s.project.Spelling, there, here)
@@ -140,7 +156,7 @@ func (s *survey) checkDirectory() {
 	}
 }
 
-func isSameDirectory(a, b string) bool {
+func isSameFile(a, b string) bool {
 	first, firstErr := os.Stat(a)
 	second, secondErr := os.Stat(b)
 	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
@@ -231,6 +247,9 @@ func (s *survey) checkUndeclared() error {
 			if hasData {
 				s.refuse("%s keeps data at %s, in a volume that the Compose file does not declare\n"+
 					"  Add this line to the `volumes` of the service %[1]s:\n    - %[2]s", c.service(), m.Destination)
+			} else if c.State.Running {
+				s.warn("%s has an empty volume at %s that the Compose file does not declare; if its stop writes there, the move fails",
+					c.service(), m.Destination)
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -89,9 +90,23 @@ no data: Docker's volumes are as old as the move. It needs root or sudo.`,
 			if err := Remove(command.Context(), a, arguments[0]); err != nil {
 				return err
 			}
+			warnOfAnonymous(a, list.Project(arguments[0]))
 			a.Result.Add(client.KindProject, arguments[0], "unlisted")
 			return nil
 		},
+	}
+}
+
+// anonymousName matches the names that Docker makes up for volumes.
+var anonymousName = regexp.MustCompile(`^[0-9a-f]{64}$`)
+
+// warnOfAnonymous names the volumes that Docker Compose finds only through a container. The move has removed the containers.
+func warnOfAnonymous(a *client.App, p *moved.Project) {
+	for _, name := range p.Volumes {
+		if anonymousName.MatchString(name) {
+			a.Talk("warning: a new container of Docker gets an EMPTY volume in place of the anonymous volume %s\n"+
+				"  Before you start the project, give the Compose file an external volume with that name, and mount it in the anonymous one's place.", name)
+		}
 	}
 }
 
@@ -220,9 +235,13 @@ func installedCLI() string {
 	return running
 }
 
-// asRoot runs the CLI as root, without an environment, and returns its output. It asks for a password only on a terminal.
+// asRoot runs the CLI as root, without an environment, and returns its output.
 func asRoot(ctx context.Context, a *client.App, input []byte, arguments ...string) ([]byte, error) {
-	words := append([]string{"env", "-i", installedCLI()}, arguments...)
+	return privileged(ctx, a, input, append([]string{"env", "-i", installedCLI()}, arguments...)...)
+}
+
+// privileged runs a program as root, and returns its output. It asks for a password only on a terminal.
+func privileged(ctx context.Context, a *client.App, input []byte, words ...string) ([]byte, error) {
 	switch {
 	case a.Root:
 	case a.IsInteractive():

@@ -242,10 +242,6 @@ func (c *Client) copyTree(f *Fill) error {
 	}
 
 	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, f.tree.files(), volumeSize(f.tree.bytes))
-	if name := f.tree.foreignOwner(); name != "" {
-		c.app.Talk("warning: containers have only the user and group IDs 0 to 65535, so larger IDs, such as those of %s, "+
-			"are reduced modulo 65536", name)
-	}
 
 	p := f.tree.newPass()
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume, Data: f.tree.fingerprint}

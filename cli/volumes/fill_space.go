@@ -60,6 +60,14 @@ type treeSize struct {
 	changing uint64 // the part of bytes that has changed recently
 }
 
+// review says what a copy of the tree would change, and returns its size.
+func (t *localTree) review(say func(format string, arguments ...any)) treeSize {
+	for _, line := range t.warnings() {
+		say("%s", line)
+	}
+	return t.size()
+}
+
 func (t *localTree) size() treeSize {
 	size := treeSize{files: uint64(t.files())}
 	for _, e := range t.entries {
@@ -184,7 +192,7 @@ func (f *Fill) measure(ctx context.Context, s *client.Session) (treeSize, error)
 	if f.err != nil { // the fill reports it
 		return treeSize{}, nil
 	}
-	return f.tree.size(), nil
+	return f.tree.review(s.App.TalkOnce), nil
 }
 
 func (s *Space) add(f *Fill, size treeSize, cached uint64, isLive bool) {

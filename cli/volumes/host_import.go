@@ -136,7 +136,7 @@ func (f *Fill) measureOnHost(ctx context.Context, s *client.Session) (size treeS
 		return size, err
 	}
 	if _, isRemote := host.Destination(); !isRemote {
-		return f.measureHere()
+		return f.measureHere(s.App.TalkOnce)
 	}
 
 	err = f.runOn(ctx, host, []string{"--measure"}, func(line string) error {
@@ -146,7 +146,8 @@ func (f *Fill) measureOnHost(ctx context.Context, s *client.Session) (size treeS
 	return size, err
 }
 
-func (f *Fill) measureHere() (treeSize, error) {
+// measureHere also says what a copy would change.
+func (f *Fill) measureHere(say func(format string, arguments ...any)) (treeSize, error) {
 	data, err := f.openHere("")
 	if errors.Is(err, fs.ErrNotExist) {
 		return treeSize{}, nil
@@ -159,7 +160,7 @@ func (f *Fill) measureHere() (treeSize, error) {
 	if err != nil {
 		return treeSize{}, fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, err)
 	}
-	return tree.size(), nil
+	return tree.review(say), nil
 }
 
 // existsHere looks for the path on this host, and returns an error if it may not be imported.
@@ -199,7 +200,7 @@ func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, 
 	lines := bufio.NewScanner(process)
 	for lines.Scan() {
 		if line := lines.Text(); line != lineMissing && line != lineSign && !strings.HasPrefix(line, lineSize) {
-			host.App.Talk("%s%s", prefix, output.Printable(line))
+			host.App.TalkOnce("%s%s", prefix, output.Printable(line))
 		} else if err := each(line); err != nil {
 			return err
 		}
@@ -315,7 +316,7 @@ func (f *Fill) CheckHere(a *client.App) error {
 
 // MeasureHere is like CheckHere, but tells the size of the path.
 func (f *Fill) MeasureHere(a *client.App) error {
-	size, err := f.measureHere()
+	size, err := f.measureHere(a.Data)
 	if err != nil {
 		return exit.Errorf(exit.Failed, "%w", err)
 	}

@@ -137,14 +137,27 @@ func (t *localTree) copyN(to io.Writer, from io.Reader, size int64) (int64, erro
 	return copied, err
 }
 
-// foreignOwner returns a file whose user or group does not exist in a container, as after rootless Docker, or "".
-func (t *localTree) foreignOwner() string {
-	for _, e := range t.entries {
-		if runtime.GOOS == "linux" && filetree.Owner(e.Info) == "" {
-			return filepath.Join(t.data.Root, e.Name)
+// sparseWarningSize is the size of a file's holes from which reading them takes seconds.
+const sparseWarningSize = 1 << 30
+
+// warnings returns what a copy of the tree would change, or what would delay it. Each names the first such file.
+func (t *localTree) warnings() (lines []string) {
+	warn := func(format string, matches func(filetree.Entry) bool) {
+		if at := slices.IndexFunc(t.entries, matches); at >= 0 {
+			lines = append(lines, fmt.Sprintf("warning: "+format, filepath.Join(t.data.Root, t.entries[at].Name)))
 		}
 	}
-	return ""
+
+	// Rootless Docker leaves such owners.
+	warn("containers have only the user and group IDs 0 to 65535, so larger IDs, such as those of %s, are reduced modulo 65536",
+		func(e filetree.Entry) bool { return runtime.GOOS == "linux" && filetree.Owner(e.Info) == "" })
+	warn("the copy drops the setuid and setgid bits of programs, such as %s", func(e filetree.Entry) bool {
+		return e.Info.Mode().IsRegular() && e.Info.Mode()&(fs.ModeSetuid|fs.ModeSetgid) != 0
+	})
+	warn("sparse files, such as %s, take as long to copy as full ones", func(e filetree.Entry) bool {
+		return e.HasContent() && e.Info.Size()-filetree.DataSize(e.Info) > sparseWarningSize
+	})
+	return lines
 }
 
 // writeArchive writes the tree as a tar archive with one top-level directory. The archive gets its end only if nothing has

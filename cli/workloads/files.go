@@ -133,6 +133,7 @@ type draft struct {
 	neverPulls   bool               // fail instead of resolving the tag
 	isPinnedAnew bool               // this command has resolved the image
 	resolved     *operator.Resolved // the argument of pin, or nil
+	vouched      []string           // see signedImages
 }
 
 // addNote adds a note about a choice that this command has made.

@@ -52,6 +52,7 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored *client.Regis
 			d.addNote("%s: %s is still %s", d.Name(), d.Spec.Image, client.ImageDigest(previous))
 		}
 
+		d.vouched = d.signedImages(stored)
 		err := d.chooseImage(ctx, a, previous, tags)
 		if err == nil && isUnsigned && !d.isPinnedAnew {
 			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s\n"+
@@ -82,6 +83,20 @@ func (d *draft) previous(registers *client.Registers) (_ *workload.Spec, isUnsig
 		return nil, false
 	}
 	return specs[max(0, slices.IndexFunc(specs, d.hasImageLineOf))], stored.IsUnsigned
+}
+
+// signedImages returns the digests under which the other services of the workload's project have the same image line. A key that
+// has signed one of those could deploy this workload too.
+func (d *draft) signedImages(registers *client.Registers) (digests []string) {
+	for _, stored := range registers.All() {
+		for _, spec := range client.SpecsIn(stored) {
+			isSibling := spec.Project != "" && strings.HasPrefix(d.Name(), spec.Project+"-")
+			if isSibling && !stored.IsUnsigned && d.hasImageLineOf(spec) {
+				digests = append(digests, client.ImageDigest(spec))
+			}
+		}
+	}
+	return digests
 }
 
 // isUpToDate reports whether a requested pull would change nothing, because the tag still names the stored revision's image.
@@ -152,6 +167,8 @@ func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *worklo
 	case isSameLine:
 		d.addNote("warning: %s keeps its image: no registry has supplied %s, and this machine has pushed no newer one", name, image)
 		return d.keepImage(previous)
+	case slices.Contains(d.vouched, resolved.Digest):
+		return d.pin(resolved)
 	case hasRegistry:
 		return fmt.Errorf("no registry has supplied %s, and the host's image of that name was not pushed from this machine\n"+
 			"  Push the image. If you trust the host's copy, write image %[1]s@%s instead.", image, resolved.Digest)

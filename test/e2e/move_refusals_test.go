@@ -129,3 +129,55 @@ func TestMoveRefusesWhatWouldBreak(t *testing.T) {
 	// Docker's old volume no longer counts.
 	h.asAdmin("cd wiki; colloid delete -p wiki --volumes; colloid up -d; ! colloid exec -T web cat /www/page")
 }
+
+// The file alone does not show what a container does, or who calls it.
+func TestMoveKeepsWhatOnlyTheHostShows(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	needDockerHost(t)
+	t.Parallel()
+	h := startDockerBoxes(t)
+
+	// This person is in the group docker, and would have to type a password for sudo.
+	h.asRoot("useradd -m -s /bin/sh -G docker ben; useradd -G docker carla")
+	const sudo = "SUDO_USER=ben colloid "
+	h.asRoot(sudo + "init localhost")
+
+	project := func(name, service, setup string) {
+		h.writeFile(name+".yaml", "services: {app: {image: \"box:1\", init: true, "+service+"}}")
+		h.asRoot("install -D -m 644 ~admin/" + name + ".yaml /srv/" + name + "/compose.yaml; cd /srv/" + name + "; " + setup)
+	}
+	move := func(name string) string {
+		return "cd /srv/" + name + "; " + sudo + "up --link-docker --from-docker=" + name
+	}
+
+	h.step("a file that is written at the stop", func() {
+		project("queue", `command: [sh, -c, "trap 'echo jobs >/data/dump; exit' TERM; sleep 9999 & wait"]`,
+			`echo 'services: {app: {volumes: [/data]}}' >image.yaml; docker compose -f compose.yaml -f image.yaml up -d`)
+		h.expectAs("root", 1, move("queue"), "    - /data", "Docker has it as before")
+		h.asRoot("docker exec queue-app-1 cat /data/dump; colloid moved abandon queue", "jobs")
+	})
+
+	h.step("a low port in the host's network", func() {
+		project("dns", `network_mode: host, command: httpd -f -p 81 -h /etc`, "docker compose up -d")
+		h.awaitText("curl -s 127.0.0.1:81/passwd", "root")
+		h.expectAs("root", 2, move("dns"), "listens on port 81")
+	})
+
+	h.step("a variable from the shell, and a server of the host", func() {
+		connect := "nc " + h.Address.String() + " 22"
+		project("mail", `environment: [MODE], command: [sh, -c, "sleep 9999 | `+connect+`"]`, "MODE=production docker compose up -d")
+		h.awaitText("docker logs mail-app-1", "SSH")
+		h.expectAs("root", 2, move("mail"), "other settings than it has under Docker: MODE")
+
+		h.asRoot("export MODE=production; "+move("mail"), "allow_host_port 22", "give ben a key for mail", "for carla of the group docker")
+		h.awaitText("docker logs mail-app-1", "SSH")
+	})
+
+	h.step("only a directory is left", func() {
+		project("notes", `command: sleep 9999, volumes: ["./data:/data"]`, "mkdir data; echo old >data/note; docker compose up -d; docker compose down")
+		h.asRoot(move("notes"), "notes has moved from Docker")
+		h.asRoot("docker exec notes-app-1 sh -c 'echo new >>/data/note'")
+		h.asRoot(`su - ben -c 'cd /srv/notes; docker ps; docker compose restart; docker exec notes-app-1 cat /data/note'`, "mail-app-1", "old\nnew")
+	})
+}

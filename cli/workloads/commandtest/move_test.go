@@ -93,7 +93,7 @@ func TestNoCommandStartsAProjectBesideDockers(t *testing.T) {
 	d.run("up", "-d", "--yes").ExpectError(t, exit.Failed, "--from-docker=shop", "--start-empty")
 	d.run("up", "--from-docker=blog").ExpectError(t, exit.Usage, "this project is shop")
 	d.run("up", "--from-docker=shop", "db").ExpectError(t, exit.Usage, "web, which this command does not select")
-	d.run("up", "--from-docker=shop", "--dry-run").ExpectError(t, exit.OK, "stop 2 containers")
+	d.run("up", "--from-docker=shop", "--dry-run").ExpectError(t, exit.OK, "remove Docker's 2 containers")
 	d.run("apply").ExpectError(t, exit.Usage, "Docker has the project shop")
 	d.run("run", "web", "true").ExpectError(t, exit.Usage, "Docker has the project shop")
 	if keys := d.WorkloadKeys(); len(keys) > 0 {

@@ -204,7 +204,7 @@ ipam:
   text: "has no effect: addresses come from the range in bpfd.policy"
 external volume:
   result: announced
-  text: "Docker's volumes are not visible; it starts empty unless the cluster has it"
+  text: "it starts empty unless the cluster has it, or a move from Docker fills it"
 a directory of the host:
   result: announced
   text: "/srv/media stays on host1, so the service cannot fail over, and Colloid does not back up these files"

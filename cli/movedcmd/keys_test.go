@@ -34,7 +34,7 @@ func TestRootGetsTheNarrowestKey(t *testing.T) {
 		}
 
 		var lines []string
-		for _, command := range grants(row.roster, key, "host1", strings.ReplaceAll(row.policy, "KEY", key.String()), []*workload.Spec{blocks[0].Spec}) {
+		for _, command := range grants(row.roster, key, "root-host1", strings.ReplaceAll(row.policy, "KEY", key.String()), []*workload.Spec{blocks[0].Spec}) {
 			lines = append(lines, strings.ReplaceAll(strings.Join(command, " "), key.String(), "KEY"))
 		}
 		if got := strings.Join(lines, "; "); got != row.want {

@@ -1,11 +1,15 @@
 package movedcmd
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,33 +21,85 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 )
 
 // hasSystemCell reports whether root's scripts reach the cell of this command. They do not reach one in $COLLOID_DIR.
 func hasSystemCell(a *client.App) bool { return a.Variable(paths.EnvironmentDirectory) == "" }
 
-// DescribeRootKey returns the line of a move's plan about GrantRootKey, or "" if the operator is root.
-func DescribeRootKey(a *client.App, specs []*workload.Spec) string {
-	if a.Root || !hasSystemCell(a) || len(specs) == 0 {
-		return ""
+// accounts returns the accounts that get a key in a move: root for its cron jobs, and the person who runs the command through sudo,
+// if that person may use Docker. Either can already do anything on this host. Root comes first.
+func accounts(a *client.App) []string {
+	names := []string{"root"}
+	if person := a.Variable("SUDO_USER"); a.Root && slices.Contains(membersOf("docker"), person) {
+		names = with(names, person)
 	}
-
-	if widened(trust.Operator{Role: trust.RoleDeploy}, specs).Role == trust.RoleAdmin {
-		return "give root on this host an admin's key for its cron jobs, because no narrower key may deploy this project"
-	}
-	return fmt.Sprintf("give root on this host a key for %s, for its cron jobs", specs[0].WrittenProject())
+	return names
 }
 
-// GrantRootKey lets root on this host deploy the workloads of one project, and run commands in them. The error names the
-// commands that are left to run.
-func GrantRootKey(ctx context.Context, a *client.App, specs []*workload.Spec) error {
+// membersOf returns the accounts that a group lists.
+func membersOf(group string) []string {
+	entry, _ := exec.Command("getent", "group", group).Output() // the group may not exist
+	list := entry[bytes.LastIndexByte(entry, ':')+1:]
+	return strings.FieldsFunc(string(list), func(r rune) bool { return r == ',' || r == '\n' })
+}
+
+// AccountsWithoutKeys returns the other accounts that may use Docker, but not Colloid.
+func AccountsWithoutKeys(a *client.App) []string {
+	if !hasSystemCell(a) {
+		return nil
+	}
+
+	served := slices.Concat(accounts(a), membersOf(api.GroupWrite), []string{a.Variable("USER")})
+	return slices.DeleteFunc(membersOf("docker"), func(name string) bool { return slices.Contains(served, name) })
+}
+
+// DescribeKeys returns the lines of a move's plan about GrantKeys.
+func DescribeKeys(a *client.App, specs []*workload.Spec) (lines []string) {
 	if !hasSystemCell(a) || len(specs) == 0 {
 		return nil
 	}
 
-	key, err := rootKey(ctx, a)
+	key := "a key for " + specs[0].WrittenProject()
+	if widened(trust.Operator{Role: trust.RoleDeploy}, specs).Role == trust.RoleAdmin {
+		key = "an admin's key, because no narrower key may deploy this project"
+	}
+
+	if !a.Root {
+		lines = append(lines, "for its cron jobs, give root on this host "+key)
+	}
+	for _, person := range accounts(a)[1:] {
+		lines = append(lines, "give "+person+" "+key, "add "+person+" to the groups "+api.GroupRead+" and "+api.GroupWrite+
+			"; until the next login, that account's docker commands need sudo")
+	}
+	return lines
+}
+
+// GrantKeys lets the host's accounts deploy the workloads of one project, and run commands in them. The error names the
+// commands that are left to run.
+func GrantKeys(ctx context.Context, a *client.App, specs []*workload.Spec) error {
+	if !hasSystemCell(a) || len(specs) == 0 {
+		return nil
+	}
+
+	var failures []error
+	for _, account := range accounts(a) {
+		failures = append(failures, grantKey(ctx, a, account, specs))
+	}
+	return errors.Join(failures...)
+}
+
+func grantKey(ctx context.Context, a *client.App, account string, specs []*workload.Spec) error {
+	key, err := keyOf(ctx, a, account)
 	if err != nil {
-		return exit.Wrap("create a key for root's cron jobs", err)
+		return exit.Wrap("create a key for "+account, err)
+	}
+
+	if account != "root" {
+		groups := api.GroupRead + "," + api.GroupWrite
+		if _, err := privileged(ctx, a, nil, "usermod", "--append", "--groups", groups, "--", account); err != nil {
+			return exit.Wrap("add "+account+" to the groups "+groups, err)
+		}
 	}
 
 	var commands [][]string
@@ -53,22 +109,22 @@ func GrantRootKey(ctx context.Context, a *client.App, specs []*workload.Spec) er
 			return err
 		}
 
-		host, _ := os.Hostname()                                                               // "root-" is a name too
+		host, _ := os.Hostname()                                                               // the account alone is a name too
 		policy, _ := os.ReadFile(filepath.Join(paths.SystemConfigDirectory, "runnerd.policy")) // the hosts check the change
-		commands = grants(registers.Operators(), key, host, string(policy), specs)
+		commands = grants(registers.Operators(), key, account+"-"+host, string(policy), specs)
 		return nil
 	})
 	if err != nil {
-		return exit.Wrap("look up root's key", err)
+		return exit.Wrap("look up the key of "+account, err)
 	}
 
 	for i, command := range commands {
-		err := a.Run(ctx, command...)
+		err := runQuietly(ctx, a, command)
 		if err == nil {
 			continue
 		}
 
-		err = exit.Wrap("root's cron jobs cannot manage the project yet", err)
+		err = exit.Wrap("the scripts of "+account+" cannot manage the project yet", err)
 		for _, left := range commands[i:] {
 			err = exit.WithLine(err, "  On the machine where you ran init, run `"+cmdline.Format("colloid %s", left)+"`.")
 		}
@@ -77,35 +133,46 @@ func GrantRootKey(ctx context.Context, a *client.App, specs []*workload.Spec) er
 	return nil
 }
 
-// rootKey returns the public key with which root's cron jobs sign. It creates the key if root has none.
-func rootKey(ctx context.Context, a *client.App) (trust.Key, error) {
-	var shown struct{ Key trust.Key }
-	show := func() error {
-		text, err := asRoot(ctx, a, nil, "trust", "operator", "show", "-o", "json")
-		if err != nil {
-			return err
+// runQuietly runs a command whose effect the move's plan has announced.
+func runQuietly(ctx context.Context, a *client.App, command []string) error {
+	defer func(shown io.Writer) { a.Errors = shown }(a.Errors)
+	a.Errors = io.Discard
+	return a.Run(ctx, command...)
+}
+
+// keyOf returns the public key with which an account signs. It creates the key if the account has none.
+func keyOf(ctx context.Context, a *client.App, account string) (trust.Key, error) {
+	operator := func(arguments ...string) ([]byte, error) {
+		words := append([]string{"env", "-i", installedCLI(), "trust", "operator"}, arguments...)
+		if account != "root" {
+			words = append([]string{"sudo", "-n", "-u", account, "--"}, words...)
 		}
-		return json.Unmarshal(text, &shown)
+		return privileged(ctx, a, nil, words...)
 	}
 
-	if show() == nil {
-		return shown.Key, nil
+	text, err := operator("show", "-o", "json")
+	if err != nil {
+		if _, err := operator("keygen"); err != nil {
+			return trust.Key{}, err
+		}
+		text, err = operator("show", "-o", "json")
 	}
-	if _, err := asRoot(ctx, a, nil, "trust", "operator", "keygen"); err != nil {
+	if err != nil {
 		return trust.Key{}, err
 	}
 
-	err := show()
+	var shown struct{ Key trust.Key }
+	err = json.Unmarshal(text, &shown)
 	return shown.Key, err
 }
 
-// grants returns the commands that give root's key the rights for a project. The roster is empty without signed changes.
-func grants(roster []trust.Operator, key trust.Key, host, policy string, specs []*workload.Spec) (commands [][]string) {
-	current := trust.Operator{Name: compose.NativeName("root-" + host), Key: key, Role: trust.RoleDeploy}
+// grants returns the commands that give a key the rights for a project. A new key gets the name. The roster is empty without signed changes.
+func grants(roster []trust.Operator, key trust.Key, name, policy string, specs []*workload.Spec) (commands [][]string) {
+	current := trust.Operator{Name: compose.NativeName(name), Key: key, Role: trust.RoleDeploy}
 	if at := slices.IndexFunc(roster, func(o trust.Operator) bool { return o.Key == key }); at >= 0 {
 		current = roster[at]
 	} else if slices.ContainsFunc(roster, func(o trust.Operator) bool { return o.Name == current.Name }) {
-		current.Name = fmt.Sprintf("root-%.8s", key) // the command would replace the key of that name
+		current.Name = fmt.Sprintf("%.40s-%.8s", current.Name, key) // the command would replace the key of that name
 	}
 
 	wanted := widened(current, specs)
