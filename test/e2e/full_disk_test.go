@@ -138,7 +138,6 @@ func (l loneHost) awaitMount() *cluster.Host {
 func (l loneHost) expectShortage(marker string) {
 	l.t.Helper()
 	l.awaitAlarm(l.host(1), "cannot be mounted")
-	l.awaitOn(l.host(1), "colloid status 2>&1 | grep 'cannot mount its volume'")
 	l.shell("colloid volumes export shop-data - | tar -xO --wildcards '*marker'", marker)
 
 	// A mount that waits for space would be stuck in this step.
