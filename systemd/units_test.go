@@ -85,7 +85,7 @@ func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
 func TestUnitsAreHardened(t *testing.T) {
 	tenths := map[string]int{"meshd": 16, "bpfd": 30, "gwd": 30, "edged": 20, "notifyd": 20, "volumed": 40, "runnerd": 70}
 	tenths["console"], tenths["metrics"], tenths["controld"] = 20, 20, 20
-	tenths["blockd"], tenths["mountd"] = 20, 50
+	tenths["blockd"], tenths["mountd"], tenths["guard"] = 20, 50, 50
 	tenths["backup"], tenths["witness"] = 20, 15
 
 	units, _ := filepath.Glob("colloid-*.service")
@@ -106,10 +106,10 @@ func TestDaemonsCanStartOnAFullDisk(t *testing.T) {
 }
 
 func TestHelpersSeeOnlyListedFiles(t *testing.T) {
-	// runnerd and mountd make mounts for others, and so cannot have a mount namespace. meshd is no helper.
-	exempt := []string{"runnerd", "mountd", "meshd"}
-	// These hold the data and the sockets of other programs.
-	shared := []string{"/", "/run", "/run/colloid-helpers", "/var", "/var/lib", "/var/lib/colloid", "/home", "/root", "/srv", "/mnt"}
+	// These make mounts for others, and so cannot have a mount namespace.
+	exempt := []string{"runnerd", "mountd", "guard"}
+	// These hold the data and the sockets of other programs, or live directories.
+	shared := []string{"/", "/run", "/run/colloid-helpers", "/var", "/var/lib", "/var/lib/colloid", "/home", "/root", "/srv", "/mnt", "/opt"}
 
 	units, _ := filepath.Glob("colloid-*.service")
 	for _, unit := range units {

@@ -19,7 +19,7 @@ func RebalanceCommand(a *client.App) *cobra.Command {
 		Long: `Instances stay where they are when a host joins or recovers. This command brings the services of each project
 together on one host, and moves whole projects from the fullest to the emptiest host. Other workloads move to the
 hosts that would get them if they were started now. The command lists the moves and returns; "colloid status" shows
-their progress.
+their progress. A project with a live directory returns to the host of that directory.
 
 A stateless instance stops once its replacement is ready. An instance with volumes stops first, and its volumes move with
 it. Jobs, and workloads that are unhealthy or set no_failover do not move. Outside a project, workloads that
@@ -30,7 +30,7 @@ share volumes move only to a host that is nearer to the other replicas of those 
 			return a.With(func(s *client.Session) error {
 				request := []byte{0}
 				if dryRun {
-					request[0] = 1
+					request[0] = api.RebalanceDryRun
 				}
 
 				var result api.Rebalance

@@ -6,6 +6,7 @@ import (
 	"syscall"
 
 	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/livedir"
 	"colloid.net/internal/safepath"
 )
 
@@ -38,6 +39,10 @@ func OpenHostData(path, state string, isConfirmed bool) (*Data, error) {
 		return nil, err
 	}
 
+	if near := livedir.Near(mounts, name); near != "" {
+		return nil, fmt.Errorf("cannot import %s, because %s is a live directory\n"+
+			"  To copy a project, use --data-from. To use the directory as it is, run `colloid volumes detach` first.", path, near)
+	}
 	if err := mounts.RefuseOwn(name, state); err != nil {
 		return nil, fmt.Errorf("cannot import %s: %w", path, err)
 	}

@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/livedir"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 )
@@ -167,7 +168,7 @@ func (p *Project) open(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := mounts.RefuseOwn(resolved); err != nil {
+	if err := livedir.WithoutVolumes(mounts).RefuseOwn(resolved); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrPrivate, err)
 	}
 

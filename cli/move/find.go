@@ -3,15 +3,11 @@ package move
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
-	"path/filepath"
-	"runtime"
 	"slices"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/client/paths"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/moved"
@@ -71,10 +67,12 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 		return nil, exit.Rejected(fmt.Sprintf("--from-docker names %.80s, but this project is %s", r.Confirmed, name))
 	}
 
-	isSystem, err := m.locate(s)
+	host, isSystem, err := s.LocalCell()
 	if err != nil {
 		return nil, err
 	}
+
+	m.host = host
 	if m.host == "" {
 		return nil, m.refuseFlag("this machine is not a host of the cluster\n  Run the command on the Docker host.")
 	}
@@ -154,46 +152,6 @@ func (m *Move) withUnfinished(err error) error {
 	name := m.Project.Spelling
 	return exit.WithLine(err, "the move of "+name+" is unfinished, and Docker's containers may be stopped\n"+
 		"  To return to Docker, run `"+cmdline.Format("colloid moved abandon %s", name)+"`.")
-}
-
-// locate sets m.host if this machine is a host of the session's cluster. isSystem is false for a cell in a directory or behind a
-// socket that the operator has chosen.
-func (m *Move) locate(s *client.Session) (isSystem bool, err error) {
-	if runtime.GOOS != "linux" {
-		return false, nil
-	}
-
-	systemSocket := filepath.Join(paths.SystemRunDirectory, paths.SocketName)
-	target, err := s.App.Target()
-	if err != nil {
-		return false, err
-	}
-	if target == nil {
-		status, err := s.Status()
-		if err == nil {
-			m.host = status.Cell.ID
-		}
-		return s.Path == systemSocket, err
-	}
-
-	if at := slices.IndexFunc(target.Cells, target.IsLocal); at >= 0 && target.IDs[target.Cells[at]] != "" {
-		m.host = target.IDs[target.Cells[at]]
-		return true, nil
-	}
-
-	// A context that was made elsewhere reaches this host over SSH, like any other.
-	local, err := api.Dial(systemSocket)
-	if err != nil {
-		return false, nil
-	}
-	defer local.Close()
-
-	var status api.Status
-	reply, err := local.Do(api.CodeStatus, []byte{0})
-	if err == nil && json.Unmarshal(reply, &status) == nil && status.Cell.Cluster == s.Cluster() {
-		m.host = status.Cell.ID
-	}
-	return true, nil
 }
 
 func (m *Move) warnOfDocker(isSystem bool) {

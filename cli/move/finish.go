@@ -82,6 +82,8 @@ func (m *Move) Finish(ctx context.Context, outcome error) error {
 		if err := m.replaceContainers(ctx); err != nil {
 			return exit.WithLine(exit.Wrap("remove Docker's containers", err), "Colloid runs "+name+"\n  To finish the move, repeat the command.")
 		}
+
+		m.attachDirectories(ctx)
 		m.journal.forget(m.app)
 	}
 

@@ -140,7 +140,7 @@ func (m *Move) show(ctx context.Context, p proposal) error {
 	m.section("Files outside volumes, which are NOT moved, but saved in an image:", outside)
 	m.section("Stopped containers whose services run again, as after `docker compose up`:", m.describeStopped())
 	m.section("Changes to this host:", m.describeHost(p))
-	m.section("What stops working:", m.describeLosses())
+	m.section("What stops working:", m.describeLosses(p))
 	return nil
 }
 
@@ -250,6 +250,11 @@ func (m *Move) describeHost(p proposal) (lines []string) {
 	if links := moved.PlanLinks(m.app.Variable); p.links {
 		lines = append(lines, links.Describe()...)
 	}
+	if p.links || moved.PlanLinks(m.app.Variable).AreInstalled() {
+		for _, path := range m.liveDirectories(p.change.Steps) {
+			lines = append(lines, "mount the volume on "+path+", and keep the present directory in before-colloid")
+		}
+	}
 
 	if count := len(m.survey.own); count > 0 {
 		lines = append(lines, "remove Docker's "+output.Counted(count, "container")+" once Colloid runs the project")
@@ -257,13 +262,13 @@ func (m *Move) describeHost(p proposal) (lines []string) {
 	return append(lines, "take the containers' names with placeholders, so that Docker cannot start the project on its old data")
 }
 
-func (m *Move) describeLosses() (lines []string) {
+func (m *Move) describeLosses(p proposal) (lines []string) {
 	if m.survey.isRunning() {
 		lines = append(lines, "the project is down from the stop of Docker's containers until Colloid's are ready")
 	}
 	for _, name := range slices.Sorted(maps.Keys(m.survey.sources)) {
-		if from := m.survey.sources[name]; from.volume == "" && !from.isMissing {
-			lines = append(lines, "the services no longer share "+from.path+" with this host, so a backup of that path gets no new data")
+		if from := m.survey.sources[name]; from.volume == "" && !from.isMissing && m.describeSharing(p, from.path) != "" {
+			lines = append(lines, m.describeSharing(p, from.path))
 		}
 	}
 

@@ -15,9 +15,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/client/paths"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/cli/moved"
 	"colloid.net/cli/output"
+	"colloid.net/internal/livedir"
 )
 
 var onHost = client.Properties{Scope: client.ScopeHost}.Annotations()
@@ -87,6 +90,9 @@ no data: Docker's volumes are as old as the move. It needs root or sudo.`,
 				return exit.Errorf(exit.Failed, "project %s is not on the list\n  List the projects with `colloid moved`.", arguments[0])
 			}
 
+			if err := refuseLive(list.Project(arguments[0])); err != nil {
+				return err
+			}
 			if err := Remove(command.Context(), a, arguments[0]); err != nil {
 				return err
 			}
@@ -108,6 +114,20 @@ func warnOfAnonymous(a *client.App, p *moved.Project) {
 				"  Before you start the project, give the Compose file an external volume with that name, and mount it in the anonymous one's place.", name)
 		}
 	}
+}
+
+// refuseLive keeps Docker from getting a project whose directories are still Colloid's volumes.
+func refuseLive(p *moved.Project) error {
+	directories, err := livedir.Read(livedir.ListPath(paths.SystemConfigDirectory))
+	if err != nil {
+		return exit.Errorf(exit.Failed, "%w", err)
+	}
+
+	if d := directories.Overlapping(filetree.ResolveNew(p.Directory)); d != nil {
+		return exit.Errorf(exit.Failed, "%s is a live directory, on which Docker must not start %s\n"+
+			"  Stop the project, and run `colloid volumes detach` in its directory first.", d.Path, p.Name)
+	}
+	return nil
 }
 
 func linkCommand(a *client.App) *cobra.Command {
@@ -147,7 +167,7 @@ func unlinkCommand(a *client.App) *cobra.Command {
 		Annotations: client.Properties{Scope: client.ScopeHost, Effect: linksAre("deleted")}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			if !a.Root {
-				_, err := asRoot(command.Context(), a, nil, "moved", "unlink")
+				_, err := AsRoot(command.Context(), a, nil, "moved", "unlink")
 				return err
 			}
 
@@ -186,7 +206,7 @@ func CheckRoot(ctx context.Context, a *client.App) error {
 		return nil
 	}
 
-	_, err := asRoot(ctx, a, nil, "moved", "ls")
+	_, err := AsRoot(ctx, a, nil, "moved", "ls")
 	return err
 }
 
@@ -198,7 +218,7 @@ func Add(ctx context.Context, a *client.App, p moved.Project) error {
 	}
 
 	text, _ := json.Marshal(p) // it has only strings and numbers
-	_, err := asRoot(ctx, a, text, "moved", "add")
+	_, err := AsRoot(ctx, a, text, "moved", "add")
 	return err
 }
 
@@ -211,14 +231,14 @@ func Remove(ctx context.Context, a *client.App, name string) error {
 		return exit.Wrap("unlist the project", moved.Remove(a.Variable, name))
 	}
 
-	_, err := asRoot(ctx, a, nil, "moved", "rm", "--", name)
+	_, err := AsRoot(ctx, a, nil, "moved", "rm", "--", name)
 	return err
 }
 
 // Link installs the links of [moved.PlanLinks].
 func Link(ctx context.Context, a *client.App) error {
 	if !a.Root {
-		_, err := asRoot(ctx, a, nil, "moved", "link")
+		_, err := AsRoot(ctx, a, nil, "moved", "link")
 		return err
 	}
 	return exit.Wrap("link docker to Colloid", moved.PlanLinks(a.Variable).Install(installedCLI()))
@@ -235,8 +255,8 @@ func installedCLI() string {
 	return running
 }
 
-// asRoot runs the CLI as root, without an environment, and returns its output.
-func asRoot(ctx context.Context, a *client.App, input []byte, arguments ...string) ([]byte, error) {
+// AsRoot runs the CLI as root, without an environment, and returns its output.
+func AsRoot(ctx context.Context, a *client.App, input []byte, arguments ...string) ([]byte, error) {
 	return privileged(ctx, a, input, append([]string{"env", "-i", installedCLI()}, arguments...)...)
 }
 

@@ -269,6 +269,7 @@ func (c *change) apply(ctx context.Context) error {
 
 	c.show()
 	c.noteKernelExposure()
+	c.noteLiveDirectories()
 	c.checkDistance(ctx)
 	if proceed, err := c.confirm(c.app, c.risks); !proceed {
 		return err

@@ -53,6 +53,7 @@ func RebootCommand(a *client.App) *cobra.Command {
 		Long: `Reboots the named hosts, or all hosts of the context. For each host, the command moves the workloads away, runs the
 command of --run, reboots, and waits until every volume is fully replicated again. If Colloid manages your DNS records,
 each reboot also waits until the host's records have expired. A host that you have drained yourself stays drained.
+At the end, each project with a live directory returns to the host of that directory.
 
 The command starts only if every volume is fully replicated. It first lists the workloads that cannot move and the
 volumes that would lose their majority, and asks once. It stops at the first failure. Repeat it on the same machine
@@ -89,13 +90,16 @@ func (r *reboot) run(ctx context.Context, names []string) error {
 	r.app.HandlesInterrupt.Store(true) // the operator must learn which host stays drained
 	printVisits := r.visitSites(ctx)
 	err = r.rebootAll(ctx)
+	if err == nil {
+		r.returnProjects(ctx)
+	}
 	printVisits()
 	if err != nil {
 		return err
 	}
 
 	if len(r.hosts) > 1 {
-		r.app.Talk("Workloads stay where they have moved. To spread them over all hosts again, run `colloid cluster rebalance`.")
+		r.app.Talk("Workloads without a live directory stay where they have moved. To spread them over all hosts again, run `colloid cluster rebalance`.")
 	}
 	return r.app.UpdateContexts(func(contexts *client.Contexts) error {
 		for _, h := range r.queue {

@@ -32,8 +32,17 @@ type Fill struct {
 	Storage Storage
 
 	tree *localTree
-	err  error // from Scan
+	err  error // from Scan or Refuse
+
+	isAttached bool // the directory is the volume itself
 }
+
+// Refuse takes the place of Scan for a path that must not be read. err becomes the result if the volume needs data. isAttached is set
+// if the path is the volume's own live directory.
+func (f *Fill) Refuse(err error, isAttached bool) { f.err, f.isAttached = err, isAttached }
+
+// Omit takes the place of Scan for a path that counts as missing.
+func (f *Fill) Omit() { f.tree = &localTree{} }
 
 // Scan reads the directory, which need not exist. It does nothing for a path of a host.
 func (f *Fill) Scan(project *filetree.Project) error {
@@ -142,6 +151,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 		fingerprint, exists := existing[fill.Volume]
 		wasFilled := !fill.IsNew && fill.hasRunIn(status)
 		switch {
+		case err != nil && wasFilled && fill.isAttached:
 		case err != nil && wasFilled && fill.IsOnHost:
 			fill.compare(f.App, nil)
 		case err != nil && wasFilled:
@@ -204,7 +214,7 @@ func (f *Fill) compare(a *client.App, fingerprint []byte) {
 	switch {
 	case f.IsOnHost && f.Import.Host != "":
 		a.Talk("warning: %s is NOT imported, because volume %s already has data", f.Directory, f.Volume)
-	case f.IsOnHost:
+	case f.IsOnHost || f.isAttached:
 	case errors.Is(f.err, fs.ErrPermission) && len(fingerprint) > 0: // root has copied it, as in a move from Docker
 	case f.err != nil:
 		a.Talk("warning: %v; the volume keeps its data", f.err)

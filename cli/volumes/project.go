@@ -69,7 +69,12 @@ func Remove(ctx context.Context, s *client.Session, name string) error {
 	if err := c.selectKind(""); err != nil {
 		return err
 	}
-	return c.request(api.VolumeRequest{Remove: true})
+	if err := c.request(api.VolumeRequest{Remove: true}); err != nil {
+		return err
+	}
+
+	noteLockedDirectories(c.app, c.status, &c.VolumeStatus)
+	return nil
 }
 
 // RemoveMembers deletes some volumes of a group whose workloads have been deleted. The group's snapshots keep their files.

@@ -161,6 +161,12 @@ func spareVoters(v *api.VolumeStatus, cell string) (spare int, votes bool) {
 
 // NoteDeparture tells the operator how the permanent loss of a cell affects the synchronous volumes.
 func NoteDeparture(a *client.App, status *api.Status, cell string) {
+	if names := AttachedOn(status, cell); len(names) > 0 {
+		a.Talk("warning: the live directories of %s stay locked on that host\n"+
+			"  To get their files, stop the project and run `colloid volumes detach` there first. Afterwards, only --no-data works.",
+			strings.Join(names, ", "))
+	}
+
 	var blocked, fragile []string
 	for _, v := range status.Volumes {
 		switch spare, votes := spareVoters(&v, cell); {

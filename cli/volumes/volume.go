@@ -500,6 +500,7 @@ func (c *Client) Remove(o RemoveOptions) error {
 	if err == nil {
 		c.app.Data("%s removed", c.Name)
 		c.app.Result.Add(client.KindVolume, c.Name, "deleted")
+		noteLockedDirectories(c.app, c.status, &c.VolumeStatus)
 	}
 	return err
 }

@@ -20,6 +20,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/images"
+	"colloid.net/cli/live"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
@@ -164,7 +165,7 @@ func (f fileFlags) complete(s *client.Session, all []draft) (goal plan.Goal, sou
 	sources = deploy.Sources{}
 	for _, d := range all {
 		d.AwaitsImport = f.awaitImport
-		if err := d.scanSources(sources, f.imports); err != nil {
+		if err := f.scanSources(s.App, &d, sources); err != nil {
 			return goal, nil, exit.Rejected(fmt.Sprintf("%s: %s: %v", d.Place, d.Name(), err))
 		}
 		goal.Workloads = append(goal.Workloads, d.Desired)
@@ -173,7 +174,7 @@ func (f fileFlags) complete(s *client.Session, all []draft) (goal plan.Goal, sou
 }
 
 // scanSources reads the directories that fill the workload's volumes, unless scanned has them already.
-func (d *draft) scanSources(scanned deploy.Sources, imports volumes.Import) error {
+func (f fileFlags) scanSources(a *client.App, d *draft, scanned deploy.Sources) (err error) {
 	if d.AwaitsImport {
 		return nil
 	}
@@ -181,8 +182,11 @@ func (d *draft) scanSources(scanned deploy.Sources, imports volumes.Import) erro
 	for name, source := range d.Sources {
 		fill := scanned[source.Fill]
 		if fill == nil {
-			fill = &volumes.Fill{Fill: source.Fill, Import: imports}
-			source.Err = fill.Scan(d.files)
+			fill = &volumes.Fill{Fill: source.Fill, Import: f.imports}
+			source.Err, err = f.scan(a, fill, d.files)
+			if err != nil {
+				return err
+			}
 			scanned[source.Fill] = fill
 		}
 		if errors.Is(source.Err, filetree.ErrPrivate) {
@@ -193,6 +197,27 @@ func (d *draft) scanSources(scanned deploy.Sources, imports volumes.Import) erro
 		d.Sources[name] = source
 	}
 	return nil
+}
+
+// scan reads the directory of a fill, unless that overlaps a live directory. unreadable matters only if the volume needs data.
+func (f fileFlags) scan(a *client.App, fill *volumes.Fill, files *filetree.Project) (unreadable, err error) {
+	if fill.IsOnHost {
+		return nil, nil
+	}
+
+	source, err := live.CheckSource(a, f.opened, fill.Fill)
+	switch {
+	case err != nil:
+		return nil, err
+	case source.Refusal == nil:
+		return fill.Scan(files), nil
+	case f.copiesProject:
+		fill.Omit()
+		return nil, nil
+	}
+
+	fill.Refuse(source.Refusal, source.IsOwn)
+	return source.Refusal, nil
 }
 
 // importsPaths reports whether a volume of the workload stands for a path of a host.

@@ -17,6 +17,7 @@ import (
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
+	"colloid.net/cli/live"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
@@ -293,7 +294,7 @@ func requiredOf(job *workload.Spec, dependencies []workload.Block) []workload.Bl
 // warnOfDataDirectories names the local directories in which the operator may look in vain for a job's results.
 func warnOfDataDirectories(a *client.App, job draft) {
 	for _, v := range job.Spec.Volumes {
-		if directory := job.Sources[v.Name].Directory; directory != "" && !v.ReadOnly {
+		if directory := job.Sources[v.Name].Directory; directory != "" && !v.ReadOnly && !live.IsAttached(a, directory, v.Name) {
 			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s\n"+
 				"  To get them, run `%s`, or write to standard output.",
 				v.MountPath, directory, exportCommand(job.Spec.VolumeGroup(job.Key, 0)))
@@ -322,7 +323,7 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(
 		}
 		return filler.FillRemaining(ctx, s)
 	})
-	noteStale(a, f.project, filler.Filled)
+	noteStale(a, f.project, filler.Filled, nil)
 	if result == nil {
 		job, result = deploy.AwaitJob(ctx, a, d.Key, f.awaited)
 	}

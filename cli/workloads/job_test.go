@@ -16,7 +16,7 @@ func TestRunSaysThatResultsMissTheLocalDirectory(t *testing.T) {
 	}}
 
 	var messages strings.Builder
-	warnOfDataDirectories(&client.App{Environment: client.Environment{Errors: &messages}}, job)
+	warnOfDataDirectories(&client.App{Environment: client.Environment{Errors: &messages, Variable: func(string) string { return "" }}}, job)
 	if got := messages.String(); !strings.Contains(got, "do not appear in ./out") || !strings.Contains(got, "colloid volumes export") {
 		t.Errorf("got %q", got)
 	}

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
 	"colloid.net/cli/plan"
+	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -189,7 +190,17 @@ func act(ctx context.Context, a *client.App, action plan.Action, arguments []str
 			return err
 		}
 
+		replaced, err := offerChangedCopies(ctx, s, keys, wait)
+		if err != nil {
+			return err
+		}
+
 		WarnOfLocalFiles(s, keys, nil)
+		keys = slices.DeleteFunc(keys, func(key string) bool { return action == plan.Restart && slices.Contains(replaced, key) })
+		if len(keys) == 0 {
+			return nil
+		}
+
 		edits, err := t.edits(s, action, keys)
 		if err != nil {
 			return err
@@ -299,7 +310,12 @@ func stop(ctx context.Context, s *client.Session, action plan.Action, keys []str
 	if err := cmp.Or(err, earlier); err != nil {
 		return err
 	}
-	return wait.For(ctx, s, keys)
+	if err := wait.For(ctx, s, keys); err != nil {
+		return err
+	}
+
+	volumes.SnapshotLive(ctx, s, keys)
+	return nil
 }
 
 // StartCommand returns `colloid start`.

@@ -1,14 +1,17 @@
 package workloads
 
 import (
+	"context"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/live"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
@@ -16,8 +19,8 @@ import (
 )
 
 // Under Docker, a container shares a bind mount with the operator. Here it has a copy or a volume, so a script that uses the local
-// path would succeed with the wrong files. These warnings never ask, never fail a command, and change nothing: a watchdog's
-// `restart` must not undo a rollback.
+// path would succeed with the wrong files. These warnings never fail a command. Only an operator at a terminal is asked whether
+// to send a changed copy, because a watchdog's `restart` must not undo a rollback.
 
 // localService is a deployed service that mounts files of this machine.
 type localService struct {
@@ -75,15 +78,19 @@ func WarnOfLocalFiles(s *client.Session, keys, words []string) {
 	}
 }
 
-// dataDirectory is a path that a volume has replaced.
-type dataDirectory struct{ path, target, group string }
+// dataDirectory is a path that a volume has replaced, and that is not live.
+type dataDirectory struct{ path, target, group, volume string }
 
 func (l localFiles) directories() (all []dataDirectory) {
 	for _, service := range l.services {
 		for _, v := range service.deployed.Volumes {
-			if at := slices.IndexFunc(service.Fills, func(f workload.Fill) bool { return f.Volume == v.Name }); at >= 0 {
-				path := besideFile(service.File, service.Fills[at].Directory)
-				all = append(all, dataDirectory{path, v.MountPath, service.deployed.VolumeGroup(service.stored.Key, 0)})
+			at := slices.IndexFunc(service.Fills, func(f workload.Fill) bool { return f.Volume == v.Name })
+			if at < 0 {
+				continue
+			}
+
+			if path := besideFile(service.File, service.Fills[at].Directory); !live.IsAttached(l.session.App, path, v.Name) {
+				all = append(all, dataDirectory{path, v.MountPath, service.deployed.VolumeGroup(service.stored.Key, 0), v.Name})
 			}
 		}
 	}
@@ -91,10 +98,18 @@ func (l localFiles) directories() (all []dataDirectory) {
 }
 
 func (l localFiles) warnOfStaleDirectories() {
+	attachable := sync.OnceValue(func() []live.Candidate { return live.Attachable(l.session, l.project) })
 	for _, d := range l.directories() {
-		if _, err := os.Stat(d.path); err == nil {
-			l.session.App.TalkOnce("warning: %s is stale, and no service sees its changes; get the current data with `%s`", d.path, exportCommand(d.group))
+		if _, err := os.Stat(d.path); err != nil {
+			continue
 		}
+
+		advice := ""
+		if slices.ContainsFunc(attachable(), func(c live.Candidate) bool { return c.Volume == d.volume }) {
+			advice = "\n  " + live.Advice
+		}
+		l.session.App.TalkOnce("warning: %s is stale, and no service sees its changes; get the current data with `%s`%s",
+			d.path, exportCommand(d.group), advice)
 	}
 }
 
@@ -102,12 +117,20 @@ func exportCommand(group string) string {
 	return cmdline.Format("colloid volumes export %s FILE.tar", group)
 }
 
-// noteStale ends a deploy that has filled volumes. project is nil for native files.
-func noteStale(a *client.App, project *placedProject, filled []*volumes.Fill) {
+// noteStale ends a deploy that has filled volumes. project is nil for native files. attachable has the volumes whose directories
+// could be live.
+func noteStale(a *client.App, project *placedProject, filled []*volumes.Fill, attachable []string) {
 	for _, f := range filled {
+		if live.IsAttached(a, f.Directory, f.Volume) {
+			continue
+		}
+
 		a.Talk("warning: %s is stale from now on, because the services use the volume %s\n"+
 			"  A backup of that path gets no new data. To get the current data, run `%s`.", f.Directory, f.Volume, exportCommand(f.Group))
-		if project != nil && !f.IsOnHost && project.WorksWithout(f.Directory) {
+		switch {
+		case slices.Contains(attachable, f.Volume):
+			a.Talk("  %s", live.Advice)
+		case project != nil && !f.IsOnHost && project.WorksWithout(f.Directory):
 			a.Talk("  Rename the directory, so that a script which still uses it fails.")
 		}
 	}
@@ -182,4 +205,71 @@ func (l localFiles) changedCopies(service localService) (paths []string) {
 		return nil
 	}
 	return paths
+}
+
+// offerChangedCopies asks an operator at a terminal whether to send the changed copies of some services, and deploys those as one
+// release. It returns the keys of the services whose containers that release replaces.
+func offerChangedCopies(ctx context.Context, s *client.Session, keys []string, wait deploy.WaitFlags) (replaced []string, err error) {
+	if !s.App.IsInteractive() {
+		return nil, nil
+	}
+
+	l := findLocalFiles(s, keys)
+	var goal plan.Goal
+	for _, service := range l.services {
+		paths := l.changedCopies(service)
+		if len(paths) == 0 {
+			continue
+		}
+
+		d, err := l.withLocalCopies(service)
+		if err != nil {
+			continue // the warning remains
+		}
+		if s.App.Ask("Send the local %s to %s, which gets new containers? [y/N]", strings.Join(paths, " and "), service.Name) == client.Yes {
+			goal.Workloads = append(goal.Workloads, d)
+		}
+	}
+	if len(goal.Workloads) == 0 {
+		return nil, nil
+	}
+
+	release := &deploy.Deployment{Flags: deploy.Flags{Wait: wait}, File: l.project.Files[0]}
+	err = release.Run(ctx, s, goal)
+	for _, st := range release.Steps {
+		if st.Result.IsWrite() && st.Spec.Replicas > 0 {
+			replaced = append(replaced, st.Key)
+		}
+	}
+	return replaced, err
+}
+
+// withLocalCopies returns a deployed service with the local versions of the files that it has. All else stays as it is deployed,
+// including the secrets that only the hosts have.
+func (l localFiles) withLocalCopies(service localService) (plan.Desired, error) {
+	entry := client.LiveValues(service.stored)[0]
+	local := &workload.Environment{Launch: entry.Launch}
+	for _, source := range service.Sources {
+		isPart := func(name string) bool { return workload.IsWithin(plan.SealedPath(name), source.Path) }
+		isCopied := func(copied workload.Source) bool { // a directory replaces all below it
+			isCopy := copied.Origin == workload.FromFile || copied.Origin == workload.FromDirectory
+			return isCopy && copied.Path != "" && workload.IsWithin(source.Path, copied.Path)
+		}
+		if source.Path == "" || !slices.ContainsFunc(service.Sources, isCopied) || !slices.ContainsFunc(entry.Sealed, isPart) {
+			continue
+		}
+		if err := addSource(l.session.App, l.project.Sources(), local, service.Block, source); err != nil {
+			return plan.Desired{}, err
+		}
+	}
+
+	spec := *service.deployed
+	d := plan.Desired{
+		Key: service.stored.Key, Spec: &spec, Origin: plan.FromCluster, Place: placeOf(service.Block), IsInspected: true,
+		Launch: entry.Launch, Base: spec.EnvironmentDigest,
+	}
+
+	var err error
+	d.Environment, err = workload.EncodeEnvironment(local)
+	return d, err
 }

@@ -122,6 +122,6 @@ func (f *upFlags) finishMove(ctx context.Context, a *client.App, m *move.Move, p
 		return err
 	}
 
-	f.Wait.Enabled = true
+	f.Wait.Enabled, f.endsMove = true, true
 	return m.Finish(ctx, f.apply(ctx, a, f.files, project, all))
 }

@@ -161,7 +161,7 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 	d := deploy.Deployment{Sources: sources}
 	d.Wait.Timeout = fillTimeout
 	err = d.Run(ctx, s, goal)
-	noteStale(s.App, f.project, d.Filled)
+	noteStale(s.App, f.project, d.Filled, nil)
 	return err
 }
 

@@ -17,6 +17,7 @@ type Mount struct {
 	Type       string
 	Source     string
 	Options    string // those of the file system, separated by commas
+	IsIDMapped bool
 }
 
 var kernelFileSystems = strings.Fields(`binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs efivarfs fusectl

@@ -2,6 +2,7 @@ package hostaccess
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/moby/sys/mountinfo"
 )
@@ -18,7 +19,7 @@ func LocalMounts() (Mounts, error) {
 		device := fmt.Sprintf("%d:%d", e.Major, e.Minor)
 		mounts = append(mounts, Mount{
 			ID: e.ID, Parent: e.Parent, Device: device, Root: e.Root, Point: e.Mountpoint,
-			Type: e.FSType, Source: e.Source, Options: e.VFSOptions,
+			Type: e.FSType, Source: e.Source, Options: e.VFSOptions, IsIDMapped: strings.Contains(e.Options, "idmapped"),
 		})
 	}
 	return mounts, nil

@@ -2,6 +2,14 @@ package api
 
 // Alarms about volumes.
 var (
+	AlarmDirectoryLocked = defineAlarm("directory-locked",
+		"A live directory refuses every program, usually because another host owns its volume. Backup jobs that read the directory fail.",
+		"Run `colloid cluster rebalance`, which returns the project to the host of its directory.")
+
+	AlarmDirectoryUnguarded = defineAlarm("directory-unguarded",
+		"A live directory has been moved, replaced or covered, so Colloid cannot lock it. A backup job may find no files there.",
+		"Run `colloid volumes attach` in the project's directory, or give up the live directory with `colloid volumes detach`.")
+
 	AlarmVolumeBehind = defineAlarm("volume-behind",
 		"The snapshots of a snapshot volume are overdue, so a failover would lose more writes than planned.",
 		"Check the disks and the network of the volume's hosts.")

@@ -88,6 +88,8 @@ type VolumeStatus struct {
 	// interval of its backups.
 	LastBackup    time.Time `json:"last_backup,omitzero"`
 	BackupSeconds uint32    `json:"backup_seconds,omitempty"`
+	// AttachedTo lists the cells that have a live directory of the volume. That directory is locked unless its cell is the owner.
+	AttachedTo []string `json:"attached_to,omitempty"`
 	// OnlyLease is set for the empty volume of a service that writes to a share.
 	OnlyLease bool `json:"only_lease,omitempty"`
 	// BackupVerified is when a whole full backup of the volume was last read, or zero.

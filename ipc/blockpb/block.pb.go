@@ -327,6 +327,7 @@ type Desired struct {
 	HistoryHours    uint32                 `protobuf:"varint,101,opt,name=history_hours,json=historyHours,proto3" json:"history_hours,omitempty"`         // how far back the snapshots reach
 	ReleaseGood     bool                   `protobuf:"varint,102,opt,name=release_good,json=releaseGood,proto3" json:"release_good,omitempty"`            // the project's current release has passed its probation
 	BackedUpSince   int64                  `protobuf:"varint,103,opt,name=backed_up_since,json=backedUpSince,proto3" json:"backed_up_since,omitempty"`    // the time of the volume's oldest intact backup in Unix nanoseconds, or 0
+	Guard           bool                   `protobuf:"varint,200,opt,name=guard,proto3" json:"guard,omitempty"`                                           // keep the volume from the live directories, because a restore holds its workloads
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -520,6 +521,13 @@ func (x *Desired) GetBackedUpSince() int64 {
 		return x.BackedUpSince
 	}
 	return 0
+}
+
+func (x *Desired) GetGuard() bool {
+	if x != nil {
+		return x.Guard
+	}
+	return false
 }
 
 // Peer is another cell's replica.
@@ -786,6 +794,7 @@ type Host struct {
 	RoundTrips    []*RoundTrip           `protobuf:"bytes,41,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`       // set by meshd: to the nearest other cells with a blockd, shortest first
 	Relays        []uint64               `protobuf:"fixed64,152,rep,packed,name=relays,proto3" json:"relays,omitempty"`                       // set by meshd: the cells that the volumes mounted here need as relays
 	Witness       *Witness               `protobuf:"bytes,9,opt,name=witness,proto3" json:"witness,omitempty"`                                // absent unless the host policy names one
+	Directories   *Directories           `protobuf:"bytes,200,opt,name=directories,proto3" json:"directories,omitempty"`                      // absent while mountd is not connected; meshd publishes them as keys of their own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -918,6 +927,119 @@ func (x *Host) GetWitness() *Witness {
 	return nil
 }
 
+func (x *Host) GetDirectories() *Directories {
+	if x != nil {
+		return x.Directories
+	}
+	return nil
+}
+
+// Directories describes the live directories of a host, without their paths.
+type Directories struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Groups        map[string]string      `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // for each group with a live directory, the reason why that lacks its guard, or ""
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Directories) Reset() {
+	*x = Directories{}
+	mi := &file_block_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Directories) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Directories) ProtoMessage() {}
+
+func (x *Directories) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Directories.ProtoReflect.Descriptor instead.
+func (*Directories) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Directories) GetGroups() map[string]string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// Directory is the value of the key volume.<group>.dir.<cell>, which exists while that cell has a live directory of the group.
+type Directory struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Attached      bool                   `protobuf:"varint,1,opt,name=attached,proto3" json:"attached,omitempty"`   // always set, so that the value is not empty
+	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`      // why the directory lacks its guard, or the volume that the cell has mounted
+	Unguarded     bool                   `protobuf:"varint,3,opt,name=unguarded,proto3" json:"unguarded,omitempty"` // the former applies
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Directory) Reset() {
+	*x = Directory{}
+	mi := &file_block_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Directory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Directory) ProtoMessage() {}
+
+func (x *Directory) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Directory.ProtoReflect.Descriptor instead.
+func (*Directory) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Directory) GetAttached() bool {
+	if x != nil {
+		return x.Attached
+	}
+	return false
+}
+
+func (x *Directory) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *Directory) GetUnguarded() bool {
+	if x != nil {
+		return x.Unguarded
+	}
+	return false
+}
+
 // Witness is the service that decides which of two replicas may go on alone.
 type Witness struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -932,7 +1054,7 @@ type Witness struct {
 
 func (x *Witness) Reset() {
 	*x = Witness{}
-	mi := &file_block_proto_msgTypes[6]
+	mi := &file_block_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1066,7 @@ func (x *Witness) String() string {
 func (*Witness) ProtoMessage() {}
 
 func (x *Witness) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[6]
+	mi := &file_block_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1079,7 @@ func (x *Witness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Witness.ProtoReflect.Descriptor instead.
 func (*Witness) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{6}
+	return file_block_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Witness) GetId() uint64 {
@@ -999,7 +1121,7 @@ type RoundTrip struct {
 
 func (x *RoundTrip) Reset() {
 	*x = RoundTrip{}
-	mi := &file_block_proto_msgTypes[7]
+	mi := &file_block_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1011,7 +1133,7 @@ func (x *RoundTrip) String() string {
 func (*RoundTrip) ProtoMessage() {}
 
 func (x *RoundTrip) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[7]
+	mi := &file_block_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1024,7 +1146,7 @@ func (x *RoundTrip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoundTrip.ProtoReflect.Descriptor instead.
 func (*RoundTrip) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{7}
+	return file_block_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RoundTrip) GetCell() uint64 {
@@ -1093,16 +1215,17 @@ type Status struct {
 	Diverged         bool         `protobuf:"varint,25,opt,name=diverged,proto3" json:"diverged,omitempty"`                                         // the replica has stopped until ACTION_RECOVER, because its peer has another history
 	Unmerged         bool         `protobuf:"varint,26,opt,name=unmerged,proto3" json:"unmerged,omitempty"`                                         // a replica that was set aside may have writes that the volume lacks
 	// The rest is known only while a holder is attached.
-	BlocksPercent uint32     `protobuf:"varint,64,opt,name=blocks_percent,json=blocksPercent,proto3" json:"blocks_percent,omitempty"`
-	InodesPercent uint32     `protobuf:"varint,65,opt,name=inodes_percent,json=inodesPercent,proto3" json:"inodes_percent,omitempty"`
-	FileSystem    FileSystem `protobuf:"varint,66,opt,name=file_system,json=fileSystem,proto3,enum=colloid.block.FileSystem" json:"file_system,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BlocksPercent    uint32     `protobuf:"varint,64,opt,name=blocks_percent,json=blocksPercent,proto3" json:"blocks_percent,omitempty"`
+	InodesPercent    uint32     `protobuf:"varint,65,opt,name=inodes_percent,json=inodesPercent,proto3" json:"inodes_percent,omitempty"`
+	FileSystem       FileSystem `protobuf:"varint,66,opt,name=file_system,json=fileSystem,proto3,enum=colloid.block.FileSystem" json:"file_system,omitempty"`
+	DirectoryProblem string     `protobuf:"bytes,200,opt,name=directory_problem,json=directoryProblem,proto3" json:"directory_problem,omitempty"` // why the volume cannot be mounted on a live directory
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1237,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1250,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{8}
+	return file_block_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Status) GetGroup() string {
@@ -1480,6 +1603,13 @@ func (x *Status) GetFileSystem() FileSystem {
 	return FileSystem_FILE_SYSTEM_OK
 }
 
+func (x *Status) GetDirectoryProblem() string {
+	if x != nil {
+		return x.DirectoryProblem
+	}
+	return ""
+}
+
 // CastingVote is a replica's relation to the third vote of a volume with two voters.
 type CastingVote struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1494,7 +1624,7 @@ type CastingVote struct {
 
 func (x *CastingVote) Reset() {
 	*x = CastingVote{}
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1506,7 +1636,7 @@ func (x *CastingVote) String() string {
 func (*CastingVote) ProtoMessage() {}
 
 func (x *CastingVote) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1519,7 +1649,7 @@ func (x *CastingVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CastingVote.ProtoReflect.Descriptor instead.
 func (*CastingVote) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{9}
+	return file_block_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CastingVote) GetHeld() bool {
@@ -1575,7 +1705,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1717,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1730,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{10}
+	return file_block_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *History) GetSizeMib() uint32 {
@@ -1678,7 +1808,7 @@ type Laggard struct {
 
 func (x *Laggard) Reset() {
 	*x = Laggard{}
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1820,7 @@ func (x *Laggard) String() string {
 func (*Laggard) ProtoMessage() {}
 
 func (x *Laggard) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1833,7 @@ func (x *Laggard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Laggard.ProtoReflect.Descriptor instead.
 func (*Laggard) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{11}
+	return file_block_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Laggard) GetCell() uint64 {
@@ -1739,7 +1869,7 @@ type Pause struct {
 
 func (x *Pause) Reset() {
 	*x = Pause{}
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1881,7 @@ func (x *Pause) String() string {
 func (*Pause) ProtoMessage() {}
 
 func (x *Pause) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1894,7 @@ func (x *Pause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pause.ProtoReflect.Descriptor instead.
 func (*Pause) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{12}
+	return file_block_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Pause) GetNumber() uint32 {
@@ -1801,7 +1931,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_block_proto_msgTypes[13]
+	mi := &file_block_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +1943,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[13]
+	mi := &file_block_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +1956,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{13}
+	return file_block_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Scrub) GetIndex() uint64 {
@@ -1879,7 +2009,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_block_proto_msgTypes[14]
+	mi := &file_block_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +2021,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[14]
+	mi := &file_block_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +2034,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{14}
+	return file_block_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Report) GetStatus() *Status {
@@ -2009,7 +2139,7 @@ type Flight struct {
 
 func (x *Flight) Reset() {
 	*x = Flight{}
-	mi := &file_block_proto_msgTypes[15]
+	mi := &file_block_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2021,7 +2151,7 @@ func (x *Flight) String() string {
 func (*Flight) ProtoMessage() {}
 
 func (x *Flight) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[15]
+	mi := &file_block_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2034,7 +2164,7 @@ func (x *Flight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flight.ProtoReflect.Descriptor instead.
 func (*Flight) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{15}
+	return file_block_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Flight) GetTo() uint64 {
@@ -2062,7 +2192,7 @@ type Copy struct {
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_block_proto_msgTypes[16]
+	mi := &file_block_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2204,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[16]
+	mi := &file_block_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2217,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{16}
+	return file_block_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Copy) GetSource() uint64 {
@@ -2113,7 +2243,7 @@ const file_block_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
 	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\x12\x1f\n" +
 	"\brelaying\x18\x03 \x01(\bH\x00R\brelaying\x88\x01\x01B\v\n" +
-	"\t_relaying\"\xd4\x05\n" +
+	"\t_relaying\"\xeb\x05\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -2141,7 +2271,8 @@ const file_block_proto_rawDesc = "" +
 	"\x04keep\x18d \x01(\rR\x04keep\x12#\n" +
 	"\rhistory_hours\x18e \x01(\rR\fhistoryHours\x12!\n" +
 	"\frelease_good\x18f \x01(\bR\vreleaseGood\x12&\n" +
-	"\x0fbacked_up_since\x18g \x01(\x03R\rbackedUpSince\"h\n" +
+	"\x0fbacked_up_since\x18g \x01(\x03R\rbackedUpSince\x12\x15\n" +
+	"\x05guard\x18\xc8\x01 \x01(\bR\x05guard\"h\n" +
 	"\x04Peer\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x06R\areplica\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
@@ -2160,7 +2291,7 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\xda\x03\n" +
+	"\x04body\"\x99\x04\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
@@ -2177,8 +2308,18 @@ const file_block_proto_rawDesc = "" +
 	"\vround_trips\x18) \x03(\v2\x18.colloid.block.RoundTripR\n" +
 	"roundTrips\x12\x17\n" +
 	"\x06relays\x18\x98\x01 \x03(\x06R\x06relays\x120\n" +
-	"\awitness\x18\t \x01(\v2\x16.colloid.block.WitnessR\awitnessB\v\n" +
-	"\t_room_mib\"_\n" +
+	"\awitness\x18\t \x01(\v2\x16.colloid.block.WitnessR\awitness\x12=\n" +
+	"\vdirectories\x18\xc8\x01 \x01(\v2\x1a.colloid.block.DirectoriesR\vdirectoriesB\v\n" +
+	"\t_room_mib\"\x88\x01\n" +
+	"\vDirectories\x12>\n" +
+	"\x06groups\x18\x01 \x03(\v2&.colloid.block.Directories.GroupsEntryR\x06groups\x1a9\n" +
+	"\vGroupsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"_\n" +
+	"\tDirectory\x12\x1a\n" +
+	"\battached\x18\x01 \x01(\bR\battached\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x1c\n" +
+	"\tunguarded\x18\x03 \x01(\bR\tunguarded\"_\n" +
 	"\aWitness\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\afailing\x18\x02 \x01(\bR\afailing\x12\x10\n" +
@@ -2186,7 +2327,7 @@ const file_block_proto_rawDesc = "" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\"C\n" +
 	"\tRoundTrip\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\"\n" +
-	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\xbe\r\n" +
+	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\xec\r\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -2249,7 +2390,8 @@ const file_block_proto_rawDesc = "" +
 	"\x0eblocks_percent\x18@ \x01(\rR\rblocksPercent\x12%\n" +
 	"\x0einodes_percent\x18A \x01(\rR\rinodesPercent\x12:\n" +
 	"\vfile_system\x18B \x01(\x0e2\x19.colloid.block.FileSystemR\n" +
-	"fileSystem\x1a8\n" +
+	"fileSystem\x12,\n" +
+	"\x11directory_problem\x18\xc8\x01 \x01(\tR\x10directoryProblem\x1a8\n" +
 	"\n" +
 	"LinksEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x06R\x03key\x12\x14\n" +
@@ -2347,7 +2489,7 @@ func file_block_proto_rawDescGZIP() []byte {
 }
 
 var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_block_proto_goTypes = []any{
 	(Action)(0),         // 0: colloid.block.Action
 	(Denial)(0),         // 1: colloid.block.Denial
@@ -2359,18 +2501,21 @@ var file_block_proto_goTypes = []any{
 	(*Member)(nil),      // 7: colloid.block.Member
 	(*Event)(nil),       // 8: colloid.block.Event
 	(*Host)(nil),        // 9: colloid.block.Host
-	(*Witness)(nil),     // 10: colloid.block.Witness
-	(*RoundTrip)(nil),   // 11: colloid.block.RoundTrip
-	(*Status)(nil),      // 12: colloid.block.Status
-	(*CastingVote)(nil), // 13: colloid.block.CastingVote
-	(*History)(nil),     // 14: colloid.block.History
-	(*Laggard)(nil),     // 15: colloid.block.Laggard
-	(*Pause)(nil),       // 16: colloid.block.Pause
-	(*Scrub)(nil),       // 17: colloid.block.Scrub
-	(*Report)(nil),      // 18: colloid.block.Report
-	(*Flight)(nil),      // 19: colloid.block.Flight
-	(*Copy)(nil),        // 20: colloid.block.Copy
-	nil,                 // 21: colloid.block.Status.LinksEntry
+	(*Directories)(nil), // 10: colloid.block.Directories
+	(*Directory)(nil),   // 11: colloid.block.Directory
+	(*Witness)(nil),     // 12: colloid.block.Witness
+	(*RoundTrip)(nil),   // 13: colloid.block.RoundTrip
+	(*Status)(nil),      // 14: colloid.block.Status
+	(*CastingVote)(nil), // 15: colloid.block.CastingVote
+	(*History)(nil),     // 16: colloid.block.History
+	(*Laggard)(nil),     // 17: colloid.block.Laggard
+	(*Pause)(nil),       // 18: colloid.block.Pause
+	(*Scrub)(nil),       // 19: colloid.block.Scrub
+	(*Report)(nil),      // 20: colloid.block.Report
+	(*Flight)(nil),      // 21: colloid.block.Flight
+	(*Copy)(nil),        // 22: colloid.block.Copy
+	nil,                 // 23: colloid.block.Directories.GroupsEntry
+	nil,                 // 24: colloid.block.Status.LinksEntry
 }
 var file_block_proto_depIdxs = []int32{
 	5,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
@@ -2378,27 +2523,29 @@ var file_block_proto_depIdxs = []int32{
 	6,  // 2: colloid.block.Desired.peers:type_name -> colloid.block.Peer
 	7,  // 3: colloid.block.Desired.members:type_name -> colloid.block.Member
 	9,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
-	12, // 5: colloid.block.Event.status:type_name -> colloid.block.Status
-	11, // 6: colloid.block.Host.round_trips:type_name -> colloid.block.RoundTrip
-	10, // 7: colloid.block.Host.witness:type_name -> colloid.block.Witness
-	7,  // 8: colloid.block.Status.members:type_name -> colloid.block.Member
-	21, // 9: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
-	17, // 10: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
-	15, // 11: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
-	16, // 12: colloid.block.Status.pause:type_name -> colloid.block.Pause
-	14, // 13: colloid.block.Status.history:type_name -> colloid.block.History
-	13, // 14: colloid.block.Status.casting_vote:type_name -> colloid.block.CastingVote
-	3,  // 15: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
-	1,  // 16: colloid.block.CastingVote.denial:type_name -> colloid.block.Denial
-	2,  // 17: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
-	12, // 18: colloid.block.Report.status:type_name -> colloid.block.Status
-	20, // 19: colloid.block.Report.unverified:type_name -> colloid.block.Copy
-	19, // 20: colloid.block.Report.flight:type_name -> colloid.block.Flight
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	14, // 5: colloid.block.Event.status:type_name -> colloid.block.Status
+	13, // 6: colloid.block.Host.round_trips:type_name -> colloid.block.RoundTrip
+	12, // 7: colloid.block.Host.witness:type_name -> colloid.block.Witness
+	10, // 8: colloid.block.Host.directories:type_name -> colloid.block.Directories
+	23, // 9: colloid.block.Directories.groups:type_name -> colloid.block.Directories.GroupsEntry
+	7,  // 10: colloid.block.Status.members:type_name -> colloid.block.Member
+	24, // 11: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
+	19, // 12: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
+	17, // 13: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
+	18, // 14: colloid.block.Status.pause:type_name -> colloid.block.Pause
+	16, // 15: colloid.block.Status.history:type_name -> colloid.block.History
+	15, // 16: colloid.block.Status.casting_vote:type_name -> colloid.block.CastingVote
+	3,  // 17: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
+	1,  // 18: colloid.block.CastingVote.denial:type_name -> colloid.block.Denial
+	2,  // 19: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
+	14, // 20: colloid.block.Report.status:type_name -> colloid.block.Status
+	22, // 21: colloid.block.Report.unverified:type_name -> colloid.block.Copy
+	21, // 22: colloid.block.Report.flight:type_name -> colloid.block.Flight
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_block_proto_init() }
@@ -2412,14 +2559,14 @@ func file_block_proto_init() {
 		(*Event_Status)(nil),
 	}
 	file_block_proto_msgTypes[5].OneofWrappers = []any{}
-	file_block_proto_msgTypes[10].OneofWrappers = []any{}
+	file_block_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_block_proto_rawDesc), len(file_block_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   18,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -116,6 +116,8 @@ type Volume interface {
 	Distance(owner wire.CellID) int
 	// IsInSync reports whether a cell receives every write, and so could take over without a copy being made first.
 	IsInSync(wire.CellID) bool
+	// HasDirectory reports whether a cell has a live directory of the volume, which works only while that cell is the owner.
+	HasDirectory(wire.CellID) bool
 	// Execute carries out an operator's request that the controller has admitted. It calls reply exactly once.
 	Execute(q api.VolumeRequest, reply func(controller.Response))
 }
@@ -345,6 +347,12 @@ func (c *Controller) Distance(key string, slot uint16, cell wire.CellID) int {
 func (c *Controller) IsInSync(key string, slot uint16, cell wire.CellID) bool {
 	v, _ := c.volumeOf(key, slot)
 	return v != nil && v.IsInSync(cell)
+}
+
+// HasDirectory reports whether a cell has a live directory of a replica's volumes; see [Volume].
+func (c *Controller) HasDirectory(key string, slot uint16, cell wire.CellID) bool {
+	v, _ := c.volumeOf(key, slot)
+	return v != nil && v.HasDirectory(cell)
 }
 
 // FailoverAfter returns how long a replica's volumes wait for an owner that has failed, or 0 if no workload needs them.

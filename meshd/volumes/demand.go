@@ -25,6 +25,7 @@ type Demand struct {
 	FailoverAfter, MaxLoss uint32 // seconds
 	HasMaxLoss             bool   // a workload sets it
 	WritesBack             bool
+	IsHeld                 bool // a restore holds a workload
 	StoresData             bool // it has a volume that is more than a lease; see workload.LeasePath
 
 	slot uint16
@@ -70,6 +71,7 @@ var policiesBySafety = []workload.Failover{
 // add merges one workload's settings into the demand. A setting of 0 is unset, and yields to any other.
 func (d *Demand) add(key string, spec *workload.Spec) {
 	d.Keys = append(d.Keys, key)
+	d.IsHeld = d.IsHeld || spec.IsBeingRestored()
 	d.Factor = max(d.Factor, int(spec.ReplicationFactor))
 
 	if spec.NoFailover {

@@ -3,6 +3,7 @@ package workloads
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -92,7 +93,12 @@ func (s *secrets) complete(request api.EnvironmentRequest) ([]byte, error) {
 			return nil, errors.New("env_digest names secrets and files that this host does not have; " +
 				"replace it with secret and file lines")
 		}
-		e.Variables, e.Files = append(e.Variables, base.Variables...), append(e.Files, base.Files...)
+
+		// A new file or directory takes the place of all that the base has there.
+		kept := slices.DeleteFunc(base.Files, func(old workload.File) bool {
+			return slices.ContainsFunc(e.Files, func(f workload.File) bool { return workload.IsWithin(old.Path, f.Path) })
+		})
+		e.Variables, e.Files = append(e.Variables, base.Variables...), append(e.Files, kept...)
 	}
 
 	if e.IsEmpty() {

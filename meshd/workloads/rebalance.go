@@ -70,10 +70,10 @@ func (rb *rebalancer) isMoving(view *workloadView) bool {
 }
 
 // rebalanceCommand moves replicas to the cells that would get them if they were started now. The payload is one
-// byte: 1 for a dry run, which only lists the moves, and otherwise 0.
+// byte of flags, such as api.RebalanceDryRun.
 func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Response)) {
 	switch self := rb.host.Self(); {
-	case len(payload) != 1 || payload[0] > 1:
+	case len(payload) != 1 || payload[0]&^(api.RebalanceDryRun|api.RebalanceOnlyReturns) != 0:
 		reply(controller.Failure(api.ErrorInvalid, "rebalance: malformed request"))
 	case self.Booting:
 		reply(controller.Syncing())
@@ -83,8 +83,8 @@ func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Res
 		reply(controller.Failure(api.ErrorAgain, "rebalance: other requests are in progress"))
 	default:
 		rb.requests = append(rb.requests, &rebalance{
-			keys: rb.views.workloadKeys(), dryRun: payload[0] == 1, result: api.Rebalance{Moves: []api.Move{}}, reply: reply,
-			layout: newLayout(rb.tenancy),
+			keys: rb.views.workloadKeys(), dryRun: payload[0]&api.RebalanceDryRun != 0, result: api.Rebalance{Moves: []api.Move{}},
+			reply: reply, layout: newLayout(rb.tenancy, payload[0]&api.RebalanceOnlyReturns != 0),
 		})
 		rb.continueRebalance()
 	}
@@ -121,7 +121,7 @@ func (rb *rebalancer) continueRebalance() {
 // work done.
 func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	rb.queue.refresh(view)
-	if !view.mayRebalance() || rb.views.homeProject(view) != "" {
+	if !view.mayRebalance() || rb.views.homeProject(view) != "" || r.layout.onlyReturns {
 		return 0
 	}
 

@@ -15,6 +15,7 @@ import (
 // fuller to emptier cells, for as long as that narrows the difference. The plan is made over several ticks.
 type layout struct {
 	*tenancy
+	onlyReturns bool // projects move only to their live directories
 
 	split    []string               // projects that have yet to be reunited
 	whole    map[string]wire.CellID // the planned cell of each project that can move as one
@@ -26,15 +27,16 @@ type layout struct {
 	needed map[wire.CellID]placement.Pending // by arrivals, which cannot count on the capacity that departures free
 }
 
-func newLayout(ty *tenancy) *layout {
+func newLayout(ty *tenancy, onlyReturns bool) *layout {
 	return &layout{
-		tenancy:  ty,
-		split:    slices.Sorted(maps.Keys(ty.views.projects)),
-		whole:    map[string]wire.CellID{},
-		improved: true,
-		cellOf:   map[string]wire.CellID{},
-		gained:   map[wire.CellID]int64{},
-		needed:   map[wire.CellID]placement.Pending{},
+		tenancy:     ty,
+		onlyReturns: onlyReturns,
+		split:       slices.Sorted(maps.Keys(ty.views.projects)),
+		whole:       map[string]wire.CellID{},
+		improved:    true,
+		cellOf:      map[string]wire.CellID{},
+		gained:      map[wire.CellID]int64{},
+		needed:      map[wire.CellID]placement.Pending{},
 	}
 }
 
@@ -179,10 +181,33 @@ func (l *layout) bestCell(lead *workloadView, services []tenant, margin int64) w
 	return best.ID
 }
 
+// directoryCell returns a cell that has a live directory of a project and can run all its services, or 0. The present one is best.
+func (l *layout) directoryCell(lead *workloadView, services []tenant) (best wire.CellID) {
+	for _, c := range l.cells.cluster.Live {
+		isAttached := func(t tenant) bool {
+			return t.view.hasVolumes() && l.ownership.volumes.HasDirectory(t.view.key, 0, c.ID)
+		}
+		isBetter := best == 0 || c.ID == l.plannedCell(lead)
+		if isBetter && slices.ContainsFunc(services, isAttached) && l.accepts(c, services) {
+			best = c.ID
+		}
+	}
+	return best
+}
+
 // reunite puts the services of a project on one cell. If no cell can take them all, it brings as many as possible to the lead.
 func (l *layout) reunite(project string) {
 	lead, services := l.servicesOf(project)
 	if lead == nil {
+		return
+	}
+
+	// A project that is with its directory is not among those that relieve a cell.
+	if cell := l.directoryCell(lead, services); cell != 0 {
+		l.assign(services, cell)
+		return
+	}
+	if l.onlyReturns {
 		return
 	}
 

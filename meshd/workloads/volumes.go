@@ -29,6 +29,8 @@ type Volumes interface {
 	Destination(key string, slot uint16) wire.CellID
 	// IsInSync reports whether a cell could take the volumes over without a copy being made first.
 	IsInSync(key string, slot uint16, cell wire.CellID) bool
+	// HasDirectory reports whether a cell has a live directory of the volumes.
+	HasDirectory(key string, slot uint16, cell wire.CellID) bool
 	// FailoverAfter returns how long the volumes wait for an owner that has failed.
 	FailoverAfter(key string, slot uint16) time.Duration
 }

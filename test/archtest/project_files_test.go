@@ -19,6 +19,7 @@ var otherFiles = map[string]string{
 	"cli/host/":                     "the state and the settings of the local cell",
 	"cli/moved/":                    "the host's list and links, and Docker's settings",
 	"cli/move/":                     "Docker's settings, the kernel's table of sockets, and a lock",
+	"cli/live/":                     "host policy, the host's processes, and directories whose content it never sends",
 	"cli/movedcmd/":                 "host policy",
 	"cli/provision/policy_local.go": "the links in the state of the local cell",
 	"cli/security/":                 "keys, rosters and journals that the operator names",

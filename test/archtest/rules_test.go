@@ -27,7 +27,7 @@ var layers = [][]string{
 	{"internal/control/protocol"},
 	{"internal/control/fsm"},
 	{"ipc/fence", "ipc/volumepb", "ipc/blockpb", "volumed/holder"},
-	{"ipc/blocks", "internal/retention"},
+	{"ipc/blocks", "internal/retention", "internal/livedir"},
 	{"internal/policyfile/edge", "internal/policyfile/applied"},
 	{"meshd/clock"},
 	{"meshd/mesh/wire"},
@@ -92,7 +92,7 @@ var layers = [][]string{
 	{"cli/deploy"},
 	// The CLI's libraries end here, and its commands begin.
 	{"cli/contexts", "cli/host", "cli/instances", "cli/movedcmd", "cli/network", "cli/volumecmd"},
-	{"cli/images"},
+	{"cli/images", "cli/live"},
 	{"cli/move"},
 	{"cli/workloads", "cli/security"},
 	{"cli/backups", "cli/cluster", "cli/dockercmd"},

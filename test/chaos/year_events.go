@@ -49,6 +49,7 @@ var yearEvents = []event{
 	{"revoked-host", (*year).replaceStolenHost},
 	{"lost-cluster", (*year).loseAllHosts},
 	{"bad-neighbour", (*year).badNeighbour},
+	{"live-directory", (*year).liveDirectory},
 }
 
 // YearKinds returns the names of the kinds of event.
@@ -63,7 +64,7 @@ func YearKinds() (names []string) {
 // loneKinds are the kinds of event that need no second host.
 var loneKinds = []string{
 	"release", "bad-release", "rollback", "bad-migration", "interrupted-restore", "restore-to-time", "preview", "new-secret",
-	"rename", "hiccup", "reboot", "power-cut", "full-disk", "lost-cluster",
+	"rename", "hiccup", "reboot", "power-cut", "full-disk", "lost-cluster", "live-directory",
 }
 
 func selectEvents(names []string, hosts int) (selected []event, err error) {

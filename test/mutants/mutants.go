@@ -3,6 +3,26 @@ package main
 // mutants lists the bugs by area. A good one compiles, looks like a plausible mistake and breaks a promise to users.
 // Keep its old text short, and name only the tests that catch it, because each costs a build and a run.
 var mutants = []mutant{
+	// A live directory shows the wrong files, or leads out of itself.
+	{
+		name:  "live-directory-keeps-an-earlier-mount",
+		file:  "internal/livedir/layers.go",
+		edits: []edit{{"top.Device != device || ", ""}},
+		suite: suite{"internal/livedir", "TestNextStep"},
+	},
+	{
+		name:  "live-directory-outlasts-its-lease",
+		file:  "volumed/mountd/show.go",
+		edits: []edit{{"s.isAlone || s.sinceLease < hideAfter", "true"}},
+		suite: suite{"volumed/mountd", "TestTheHostSeesOnlyCurrentData"},
+	},
+	{
+		name:  "live-directory-is-open-during-a-restore",
+		file:  "meshd/volumes/synchronous/directory.go",
+		edits: []edit{{"return g.volumes.Declared(g.name).IsHeld", "return false"}},
+		suite: suite{"meshd/volumes/synchronous", "TestARestoreGuards"},
+	},
+
 	// A move from Docker loses data, or takes another project's.
 	{
 		name:  "move-reads-any-volume",

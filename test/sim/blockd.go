@@ -272,6 +272,7 @@ func (b *blockd) isEqual(x, y *blockpb.Status) bool {
 // announce tells meshd about the machine.
 func (b *blockd) announce() {
 	host := &blockpb.Host{Port: 1, Stopping: b.isStopping, Witness: b.node.world.describeWitness()}
+	host.Directories = &blockpb.Directories{Groups: b.node.directories}
 	if b.node.hasFullDisk {
 		host.RoomMib = new(uint32(0))
 	}

@@ -72,7 +72,9 @@ type Node struct {
 	forced      bool          // it was told to leave by force
 
 	hasFullDisk, hasSlowDisk bool // see SetDiskFull and SetDiskSlow
-	lacksWitness             bool // see CutWitness
+
+	directories  map[string]string // see blockpb.Directories
+	lacksWitness bool              // see CutWitness
 
 	reservations map[slotName]time.Duration // when its cell last reserved each replica
 }

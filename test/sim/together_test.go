@@ -257,6 +257,42 @@ func TestProject_SplitIsExplainedAndEndsOnlyByRebalance(t *testing.T) {
 	})
 }
 
+func TestRebalance_ReturnsProjectsToTheirLiveDirectories(t *testing.T) {
+	testenv.Full(t)
+	eachSite(t, 3, Machine{}, func(s site) {
+		synchronous := func(w *workload.Spec) { w.Replication = workload.ReplicationSync }
+		var keys []string
+		for _, project := range []string{"p", "q", "r"} {
+			keys = append(keys, s.addService(project, "stateful", "db", synchronous), s.addService(project, "spread", "web"))
+			s.hostOf(keys[len(keys)-2:]...)
+		}
+
+		home := s.first()
+		home.directories = map[string]string{}
+		for _, v := range home.status().Volumes {
+			home.directories[v.Name] = ""
+		}
+		home.blockd.announce()
+		s.pass(10 * time.Second)
+
+		// The first rebalance would otherwise spread the projects, and the second would bring nothing back.
+		for range 2 {
+			s.rebalance()
+			if s.hostOf(keys...) != home {
+				s.t.Fatal("the projects are not with their directories")
+			}
+			if moves := home.rebalance(); len(moves) > 0 {
+				s.t.Fatalf("a rebalance takes them away again: %v", moves)
+			}
+
+			for _, isDrained := range []bool{true, false} {
+				home.Drain(home, isDrained)
+				s.pass(time.Minute)
+			}
+		}
+	})
+}
+
 func TestRebalance_MovesAReplicaThatHasToWaitForItsTurn(t *testing.T) {
 	testenv.Full(t)
 	eachSite(t, 6, Machine{}, func(s site) {

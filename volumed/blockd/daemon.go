@@ -6,6 +6,7 @@
 package blockd
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -290,6 +291,8 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 		link = &mountdLink{conn, report}
 		d.mountd.Store(link)
 		signal(d.changed)
+
+		report = holder.Report{} // the link keeps the previous one's directories
 		descriptors, err = conn.Receive(&report)
 	}
 
@@ -465,8 +468,11 @@ func (d *Daemon) flush() {
 	host.CpuPressure = d.lacksCPU
 	host.Witness = d.describeWitness()
 	d.advertiseRoom(host)
-	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
-		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")
+	if link := d.mountd.Load(); link != nil {
+		host.PolicyError = cmp.Or(host.PolicyError, strings.ToValidUTF8(link.report.PolicyError, "?"))
+		if live := link.report.Directories; live != nil {
+			host.Directories = &blockpb.Directories{Groups: live.Groups}
+		}
 	}
 	if !proto.Equal(host, d.sentHost) {
 		isSent := d.session.Send(&blockpb.Event{Body: &blockpb.Event_Host{Host: host}})

@@ -25,6 +25,8 @@ const (
 	holderInterval = time.Second
 	// transferQuiet is how long a leader does not mount after it tried a transfer, which may still take effect.
 	transferQuiet = 4 * time.Second
+	// busyGuardTimeout is how long the live directories stay guarded for a restore that has met a busy mount, and has not returned.
+	busyGuardTimeout = time.Minute
 )
 
 // mountHistory is what a volume remembers between mounts.
@@ -32,6 +34,7 @@ type mountHistory struct {
 	idle idleSnapshot // of the last mount; may be zero
 
 	requested time.Time // when mountd was last asked for a holder
+	busy      time.Time // when a mount ended because a process of the host kept it from being detached; zero once one is detached
 	problem   error
 	successor uint64 // the replica that takes over when blockd exits; set if mountd has released the last mount
 
@@ -128,6 +131,7 @@ func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *
 
 	for err := error(nil); err == nil; {
 		v.do(func() { m.reported(report) })
+		report = holder.Report{} // a message leaves out some of its empty fields
 		_, err = conn.Receive(&report)
 	}
 
@@ -180,6 +184,12 @@ func (m *mount) reported(report holder.Report) {
 	}
 
 	m.report = report
+	if report.Busy {
+		m.volume.mounts.busy = time.Now()
+	} else if report.Detached {
+		m.volume.mounts.busy = time.Time{}
+	}
+
 	m.volume.mounts.successor = 0
 	if report.Released {
 		m.volume.mounts.successor = m.volume.want.Load().GetSuccessor()
@@ -296,7 +306,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	}
 
 	m.closing = want != nil && !want.Mount
-	order := holder.Order{Goal: holder.Wait, Size: status.State.Size, WriteBack: !want.GetNoWriteBack()}
+	order := holder.Order{Goal: holder.Wait, Size: status.State.Size, WriteBack: !want.GetNoWriteBack(), Guard: m.isGuarded(want)}
 	v.admitMount(&status.State)
 	if m.lacksSpace {
 		setLeases(&order, v.replica) // nothing waits for a starved device, so the holder need not give up
@@ -317,6 +327,16 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	}
 
 	m.send(order)
+}
+
+// isGuarded returns holder.Order.Guard. want is nil if meshd has sent no command.
+func (m *mount) isGuarded(want *blockpb.Desired) bool {
+	if want == nil {
+		return m.report.Guarded
+	}
+
+	// A process of the host could otherwise keep every mount busy.
+	return want.Guard || time.Since(m.volume.mounts.busy) < busyGuardTimeout
 }
 
 // nextDiscard picks one of the extents with lost sectors. Only a write repairs those, and none may ever come to free space.

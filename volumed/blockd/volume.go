@@ -596,6 +596,7 @@ func (v *volume) publish(s *replica.Status) {
 		status.Attached = true
 		status.Serving = m.report.Mounted && !m.closing && s.Lease > now()
 		status.Reserved = m.report.Reserved
+		status.DirectoryProblem = m.report.DirectoryProblem
 		status.Used = m.report.Used
 		status.BlocksPercent = m.report.BlocksPercent
 		status.InodesPercent = m.report.InodesPercent

@@ -39,6 +39,7 @@ const (
 	// Reserve asks for the root of the volume, once its workloads have stopped.
 	Reserve Action = "reserve"
 	// Detach stops the workloads and unmounts the volume. If the connection then closes without a Release, the holder exits.
+	// It also exits after ErrBusy.
 	Detach Action = "detach"
 )
 
@@ -57,9 +58,12 @@ const CheckOutputMax = 128 << 10
 type Grant struct {
 	// IsUnused is set if neither a workload nor a Request has been able to write files since the volume was mounted.
 	IsUnused bool
-	Error    *Error `json:",omitzero"`
-	Mount    uint64 // see Report
-	Clean    bool   // the file system is consistent
+	// IsLive is set if processes of the host may use the volume through a live directory. IsGuarded is the holder's Order.Guard.
+	IsLive, IsGuarded bool
+
+	Error *Error `json:",omitzero"`
+	Mount uint64 // see Report
+	Clean bool   // the file system is consistent
 	// Withheld is the number of blocks that the volume may not use, because of its hosts or its quota.
 	Withheld uint64
 	// IsUntrusted is set for the view of a snapshot that may have wrong data.

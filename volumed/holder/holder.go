@@ -29,8 +29,8 @@ const SpareSize = 4752 << 10
 
 const (
 	socketName     = "holder.sock"
-	messageMax     = 4096
-	descriptorsMax = 2 // /dev/fuse and the memory
+	messageMax     = 16 << 10 // mountd's own report lists the live directories
+	descriptorsMax = 2        // /dev/fuse and the memory
 	sendTimeout    = time.Second
 )
 
@@ -42,6 +42,10 @@ type Report struct {
 	// Problem is why mountd starts no holder for a new volume, or why a holder failed to mount, limit or grow its volume.
 	Problem     string
 	PolicyError string
+	// Directories is set in each report from mountd itself.
+	Directories *Directories `json:",omitzero"`
+	// DirectoryProblem is why a holder cannot mount its volume on a live directory.
+	DirectoryProblem string `json:",omitzero"`
 	// IsView is set by the holder of a view. Snapshot is the one to show, or 0 for the present data.
 	IsView   bool
 	Snapshot uint64
@@ -53,6 +57,8 @@ type Report struct {
 	Mounted     bool
 	Reserved    bool  // a Request needs the workloads to be stopped
 	Detached    bool  // no kernel has the file system mounted, and none will before a Request asks for that
+	Busy        bool  // a Detach has failed with ErrBusy, so the mount ends
+	Guarded     bool  // the last Order.Guard
 	Released    bool  // mountd is stopping, and has told the holder to unmount
 	EndedUnused bool  // the file system is unmounted for good, and neither a workload nor a Request could write files to it
 	Reconnected bool  // an earlier blockd has served this mount
@@ -66,6 +72,12 @@ type Report struct {
 	// The shares of the file system's blocks and inodes that are in use.
 	BlocksPercent, InodesPercent uint32
 	FileSystem                   FileSystem
+}
+
+// Directories describes the live directories of a host, without their paths.
+type Directories struct {
+	// Groups has an entry for each group with a live directory: the reason why that directory lacks its guard, or "".
+	Groups map[string]string
 }
 
 // FileSystem is the condition of a volume's ext4.
@@ -92,6 +104,8 @@ type Order struct {
 	ShortLease int64
 	// WriteBack asks the holder to flush the file system every few seconds.
 	WriteBack bool
+	// Guard keeps the volume from the live directories, because its data is about to be replaced.
+	Guard bool `json:",omitzero"`
 	// Discard asks the holder to discard the free blocks in a part of the device, unless it is empty.
 	Discard Range
 	// These are for a view: the reason for Abort, and whether its snapshot may have wrong data.

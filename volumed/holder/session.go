@@ -172,6 +172,7 @@ const (
 	ErrLostBlocks Code = "the snapshot has lost blocks to damaged sectors"
 	ErrNoSpace    Code = "the volume's hosts have no free space"
 	ErrStarved    Code = "the disk is too full for the writes that the volume has already accepted, so the volume can store no change"
+	ErrBusy       Code = "a process on the host still uses the volume"
 )
 
 func (c Code) Error() string { return string(c) }

@@ -113,7 +113,9 @@ type access struct {
 	isMounted atomic.Bool
 	hasErrors atomic.Bool
 	hasView   atomic.Bool
-	verdicts  chan bool // whether a check has found it clean
+	isLive    atomic.Bool // see holder.Grant
+	isGuarded atomic.Bool // the same
+	verdicts  chan bool   // whether a check has found it clean
 	jobs      chan *job
 	abandoned chan struct{} // ends the mount
 }
@@ -158,7 +160,9 @@ func (a *access) sync() error {
 }
 
 func (a *access) grantVolume(c client) error {
-	return c.grantRoot(a.directory, holder.Grant{Withheld: a.withheld.Load(), Mount: a.mount, IsUnused: a.users.neverUsed()})
+	return c.grantRoot(a.directory, holder.Grant{
+		Withheld: a.withheld.Load(), Mount: a.mount, IsUnused: a.users.neverUsed(), IsLive: a.isLive.Load(), IsGuarded: a.isGuarded.Load(),
+	})
 }
 
 func (a *access) provideSync(c client) error {
@@ -179,9 +183,10 @@ func (a *access) providePresent(c client) error {
 	return provideView(c, a.directory+viewSuffix, a.holding)
 }
 
-// awaitUnused waits for the workloads to stop. It reports false if the client gives up first.
+// awaitUnused waits for the workloads to stop, and for the live directories to be guarded. It reports false if the client gives
+// up first.
 func (a *access) awaitUnused(c client) bool {
-	for a.users.count() > 0 {
+	for a.users.exist() {
 		select {
 		case <-c.closed:
 			return false

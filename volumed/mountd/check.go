@@ -16,6 +16,8 @@ import (
 const (
 	// exitDamaged is the exit status of a step that has failed with errDamaged.
 	exitDamaged = 3
+	// exitBusy is the same for holder.ErrBusy.
+	exitBusy = 4
 	// damagedWait is how long a holder that cannot mount a damaged volume stays for a check or a repair. The next holder
 	// then tries again.
 	damagedWait = time.Minute

@@ -267,11 +267,17 @@ func stepSync(directory, _ string) error {
 	return os.NewSyscallError("syncfs", unix.Syncfs(int(root.Fd())))
 }
 
-func stepUnmount(directory, trimsAbove string) error {
+func stepUnmount(directory, argument string) error {
+	var trimsAbove int64
+	var wasShown bool
+	if _, err := fmt.Sscan(argument, &trimsAbove, &wasShown); err != nil {
+		return fmt.Errorf("parse the argument: %w", err)
+	}
+
 	// Another mount namespace may keep the file system alive, in which case unmounting writes nothing.
 	err := stepSync(directory, "")
 	if err == nil {
 		trimBeforeUnmount(directory, trimsAbove)
 	}
-	return errors.Join(err, unmount(directory))
+	return errors.Join(err, revoke(directory, wasShown))
 }

@@ -143,8 +143,8 @@ func stepRepair(_, _ string) error {
 }
 
 // stepDetach returns once the kernel has let go of the file system. An open file or another mount namespace keeps
-// it alive after an unmount, and it would then overwrite the new data.
-func stepDetach(directory, _ string) error {
+// it alive after an unmount, and it would then overwrite the new data. The step then fails with holder.ErrBusy.
+func stepDetach(directory, wasShown string) error {
 	var parent, root unix.Stat_t
 	if err := errors.Join(unix.Stat(directory, &parent), unix.Stat(mountPoint(directory), &root)); err != nil {
 		return fmt.Errorf("examine the mount point: %w", err)
@@ -160,7 +160,7 @@ func stepDetach(directory, _ string) error {
 	defer node.Close()
 
 	_ = stepSync(directory, "") // fails if the journal has been aborted
-	if err := unmount(directory); err != nil {
+	if err := revoke(directory, wasShown == "true"); err != nil {
 		return err
 	}
 
@@ -171,12 +171,12 @@ func stepDetach(directory, _ string) error {
 		}
 	}
 
-	for began := time.Now(); time.Since(began) < releaseTimeout; time.Sleep(20 * time.Millisecond) {
+	for began := time.Now(); time.Since(began) < busyTimeout; time.Sleep(20 * time.Millisecond) {
 		exclusive, err := os.OpenFile(fmt.Sprint("/proc/self/fd/", node.Fd()), os.O_RDONLY|os.O_EXCL, 0)
 		if err == nil {
 			return exclusive.Close()
 		}
 	}
 
-	return errors.New("a process on the host still uses the volume: stop it first")
+	return holder.ErrBusy
 }

@@ -77,6 +77,7 @@ type keeper struct {
 	discarded time.Time
 	trimmer   trimmer
 	writeBack writeBack
+	shower    shower
 	running   string // the step in progress
 	results   chan stepResult
 }
@@ -96,14 +97,14 @@ func runStep(command *exec.Cmd) stepResult {
 	} else if text != "" {
 		ratelog.Warn("a step has succeeded with a warning", "step", command.Args[1], "output", text)
 	}
+
+	if command.ProcessState.ExitCode() == exitBusy {
+		err = holder.ErrBusy
+	}
 	return stepResult{output: string(output), err: err, isDamaged: command.ProcessState.ExitCode() == exitDamaged}
 }
 
 var errUnmounted = errors.New("unmounted")
-
-func holdMount(directory, blockd string) error {
-	return hold(directory, holding{Blockd: blockd, Group: filepath.Base(directory)})
-}
 
 // hold mounts the volume of the group with the given directory, and returns once it is no longer mounted.
 func hold(directory string, h holding) error {
@@ -127,6 +128,7 @@ func hold(directory string, h holding) error {
 
 	k := &keeper{directory: directory, onlyCheck: h.OnlyCheck, mustCheck: h.MustCheck, lease: time.Now(), results: make(chan stepResult, 1)}
 	k.trimmer.finished = time.Now()
+	k.shower = shower{path: h.Directories, results: make(chan stepResult, 1)}
 	var random [8]byte
 	rand.Read(random[:])
 
@@ -154,11 +156,12 @@ func hold(directory string, h holding) error {
 	err = k.run(h.Blockd, terminate)
 	k.users.kill()
 	k.fuse.abort()
+	k.shower.stop()
 	if k.running != "" {
 		<-k.results // it could still mount the dead device
 	}
 
-	_ = unmount(directory) // not mounted after a clean unmount
+	removeAborted(directory)
 	if err == errUnmounted {
 		if !k.isView() && k.users.neverUsed() {
 			k.report.EndedUnused = true
@@ -196,11 +199,16 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 	connections := make(chan holder.Conn)
 	orders := make(chan holder.Order)
 	go follow(context.Background(), blockd, connections, orders)
+
+	recheck := make(chan os.Signal, 1)
+	signal.Notify(recheck, recheckSignal)
+	k.recheckDirectories()
+
 	for {
 		before := k.report
 		var err error
 		select {
-		case <-time.After(k.untilPoll()):
+		case <-time.After(k.shower.limitWait(k.untilPoll())):
 		case k.conn = <-connections:
 			k.report.KeptRunning = k.order.ShortLease != 0 && k.order.Lease > fence.Now()
 			k.send(k.fuse.device, k.fuse.memory)
@@ -209,6 +217,10 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 			k.obey()
 		case result := <-k.results:
 			err = k.finishStep(result)
+		case result := <-k.shower.results:
+			k.finishArranging(result.err)
+		case <-recheck:
+			k.recheckDirectories()
 		case <-terminate:
 			k.closing = true
 			k.report.Released = true
@@ -219,6 +231,7 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		case <-k.access.abandoned:
 			err = errUnmounted
 		case <-k.users.changed:
+			k.shower.retryNow() // that user may have created the volume's directory
 		case <-k.users.queries:
 			k.query()
 		}
@@ -234,6 +247,7 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		k.users.update(k.order, k.report.Mounted && !k.closing)
 		k.report.Reserved = k.users.isReserved()
 		k.writeBack.set(k.directory, k.order.WriteBack && k.report.Mounted && !k.closing)
+		k.arrangeDirectories()
 		k.startStep()
 		k.publish()
 		if k.report != before {
@@ -273,6 +287,8 @@ func (k *keeper) send(descriptors ...int) {
 
 func (k *keeper) obey() {
 	k.isQuerying = false
+	k.report.Guarded = k.order.Guard
+	k.shower.noteOrder(k.order)
 	if cmp.Or(k.order.ShortLease, k.order.Lease) <= fence.Now() {
 		k.active = time.Now()
 	}
@@ -368,12 +384,13 @@ func (k *keeper) startStep() {
 			return // blockd has not sent the room yet
 		}
 		k.beginJob()
+		argument = strconv.FormatBool(k.shower.wasShown)
 	case k.isWithJob:
 		return
 	case k.closing && k.users.unused():
 		k.running = "unmount"
 		k.report.Mounted = false
-		argument = strconv.FormatInt(k.trimsAbove(), 10)
+		argument = fmt.Sprint(k.trimsAbove(), k.shower.wasShown)
 	case k.closing:
 		return
 	case k.order.Goal == holder.Format && !k.report.Formatted && !k.report.Mounted:
@@ -467,6 +484,8 @@ func (k *keeper) noteMounted(output string) error {
 func (k *keeper) publish() {
 	k.access.isMounted.Store(k.report.Mounted)
 	k.access.hasErrors.Store(k.report.FileSystem != holder.FileSystemOK)
+	k.access.isLive.Store(k.shower.wasShown || len(k.shower.directories) > 0)
+	k.access.isGuarded.Store(k.order.Guard)
 }
 
 func (k *keeper) beginJob() {
@@ -485,8 +504,10 @@ func (k *keeper) finishJob(result stepResult) {
 
 	switch {
 	case result.err != nil:
+		k.report.Busy = errors.Is(result.err, holder.ErrBusy)
 	case j.step == "detach":
 		k.report.Detached = true
+		k.shower.wasShown = false
 	case j.step == "mount":
 		// Nothing that was known about the previous file system applies to this one.
 		k.isWithJob = false

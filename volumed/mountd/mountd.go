@@ -8,11 +8,14 @@
 //     workloads' shims, and aborts a mount that has stalled. It outlives the daemon, so upgrades do not affect it.
 //   - A step is a child that does I/O on the volume. Such I/O can wait for as long as the FUSE connection is
 //     open, even in a process that was killed, so the process that keeps the connection open must never do any.
+//
+// mountd also mounts volumes on the directories of projects that root has attached; see package livedir.
 package mountd
 
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -29,6 +32,7 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/idle"
+	"colloid.net/internal/livedir"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/ratelog"
@@ -64,15 +68,22 @@ type daemon struct {
 	process *helper.Process
 	file    *policyfile.File[Policy]
 
+	guardian *guardian
+
 	starting  sync.Map    // the groups whose holders wait for the writer
 	views     sync.Map    // the directories of the snapshots that are mounted
 	isAllowed atomic.Bool // Policy.Allow, for other goroutines
 }
 
 // Run serves the blockd whose state directory is the sibling of p.Directory. It returns when ctx is cancelled, or when
-// the policy allows no volumes and none is mounted. A value on release makes it unmount everything and return.
+// the policy allows no volumes, none is mounted and no directory is live.
+// A value on release makes it unmount everything and return.
 func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error {
 	d := &daemon{process: p, file: policyfile.Open(p.Policy, ParsePolicy)}
+	d.guardian = &guardian{
+		state: p.Directory, path: livedir.ListPath(filepath.Dir(p.Policy.Path)), audit: p.Audit, results: make(chan map[string]error, 1),
+	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -92,7 +103,9 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 	var conn holder.Conn
 
 	for ticks := idle.Next(time.Second); ; {
-		if holders := d.sweep(); len(holders) == 0 && !d.file.Policy().Allow && d.file.Err() == nil {
+		holders := d.sweep()
+		d.guardian.refresh(holders)
+		if len(holders)+len(d.guardian.list) == 0 && !d.file.Policy().Allow && d.file.Err() == nil {
 			return nil
 		}
 
@@ -100,6 +113,8 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 		case conn = <-connections:
 		case order := <-orders:
 			d.start(ctx, order.Group)
+		case problems := <-d.guardian.results:
+			d.guardian.finish(problems)
 		case <-ticks:
 			ticks = idle.Next(time.Second)
 			p.Repair()
@@ -114,7 +129,11 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 
 		if conn.UnixConn != nil {
 			// follow notices a broken connection.
-			_ = conn.Send(holder.Report{Problem: holder.Describe(d.refusal()), PolicyError: holder.Describe(d.file.Err())})
+			_ = conn.Send(holder.Report{
+				Problem:     holder.Describe(d.refusal()),
+				PolicyError: holder.Describe(cmp.Or(d.file.Err(), d.guardian.listError)),
+				Directories: d.guardian.describe(),
+			})
 		}
 	}
 }
@@ -192,8 +211,11 @@ func (d *daemon) start(ctx context.Context, group string) {
 	if !workload.ValidVolumeGroup(group) || isStarting {
 		return
 	}
-	if pid, _ := holderOf(directory); pid != 0 { // after an error, the lock still keeps a second holder out
+	switch pid, err := holderOf(directory); { // after an error, the lock still keeps a second holder out
+	case pid != 0:
 		return
+	case err == nil:
+		removeAborted(directory) // a later sweep could meet the new holder's mount
 	}
 
 	time.Sleep(d.process.Audit.Delay())
@@ -250,7 +272,8 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 		return err
 	}
 
-	command := self("hold", directory, d.blockd())
+	argument, _ := json.Marshal(holding{Blockd: d.blockd(), Group: filepath.Base(directory), Directories: d.guardian.path}) // only strings
+	command := self("hold", directory, string(argument))
 	command.Stderr = output
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := command.Start(); err != nil {
@@ -287,7 +310,7 @@ func (d *daemon) sweep() (holders []int) {
 		case pid != 0:
 			holders = append(holders, pid)
 		default:
-			_ = unmount(directory) // usually not mounted
+			removeAborted(directory)
 		}
 	}
 
@@ -336,9 +359,10 @@ func RunChild(arguments []string) {
 	}
 
 	roles := map[string]func(directory, argument string) error{
-		"hold": holdMount, "hold-view": holdView, "hold-image": holdImage, "check": stepCheck, "repair": stepRepair,
+		"hold": runHolder, "hold-view": runHolder, "hold-image": holdImage, "check": stepCheck, "repair": stepRepair,
 		"format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
 		"sync": stepSync, "trim": stepTrim, "discard": stepDiscard, "detach": stepDetach, "write-back": runWriteBack,
+		"guard": stepGuard, "guard-all": runBootGuards, "show": stepShow, "hide": stepHide, "cut": stepCut,
 	}
 
 	role := roles[arguments[0]]
@@ -347,8 +371,11 @@ func RunChild(arguments []string) {
 	}
 	if err := role(arguments[1], arguments[2]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
-		if errors.Is(err, errDamaged) {
+		switch {
+		case errors.Is(err, errDamaged):
 			os.Exit(exitDamaged)
+		case errors.Is(err, holder.ErrBusy):
+			os.Exit(exitBusy)
 		}
 		os.Exit(1)
 	}

@@ -78,7 +78,7 @@ func (t *trimmer) advance(output string) {
 	t.finished = time.Now()
 }
 
-// trimsAbove returns the argument of stepUnmount: if fewer bytes are in use, the rest is worth a trim.
+// trimsAbove returns an argument of stepUnmount: if fewer bytes are in use, the rest is worth a trim.
 func (k *keeper) trimsAbove() int64 {
 	if k.isView() || k.report.Released || k.report.FileSystem != holder.FileSystemOK {
 		return 0
@@ -87,10 +87,9 @@ func (k *keeper) trimsAbove() int64 {
 }
 
 // trimBeforeUnmount gives back the space of a workload that has deleted files just before it exited.
-func trimBeforeUnmount(directory, above string) {
+func trimBeforeUnmount(directory string, threshold int64) {
 	var fs unix.Statfs_t
-	threshold, err := strconv.ParseInt(above, 10, 64)
-	if err == nil && unix.Statfs(mountPoint(directory), &fs) == nil && int64(fs.Blocks-fs.Bfree)*blockSize < threshold {
+	if unix.Statfs(mountPoint(directory), &fs) == nil && int64(fs.Blocks-fs.Bfree)*blockSize < threshold {
 		if _, err := trimFrom(directory, 0, trimUnmountTime); err != nil {
 			ratelog.Warn("cannot give back the space of deleted files before the next mount", "error", err)
 		}

@@ -27,6 +27,7 @@ type users struct {
 	working  int64 // the time until which the device counts as working
 	admit    bool
 	reserved bool // volumed has the volume, or waits for the workloads to stop
+	hasHost  bool // a live directory has the volume, or is about to get it
 	wasUsed  bool // the mount has had a user or a reservation
 	shims    map[fence.Conn]user
 }
@@ -80,7 +81,7 @@ func (u *users) kill() {
 func (u *users) unused() bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
-	return len(u.shims) == 0 && !u.reserved
+	return len(u.shims) == 0 && !u.reserved && !u.hasHost
 }
 
 func (u *users) neverUsed() bool {
@@ -125,10 +126,29 @@ func isDying(pid int64) bool {
 	return !hasMemory
 }
 
-func (u *users) count() int {
+// exist reports whether a workload or a live directory has the volume.
+func (u *users) exist() bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
-	return len(u.shims)
+	return len(u.shims) > 0 || u.hasHost
+}
+
+// admitHost makes the host a user until dismissHost. It reports false while volumed wants the volume.
+func (u *users) admitHost() bool {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+
+	if !u.reserved {
+		u.hasHost = true
+		u.wasUsed = true
+	}
+	return !u.reserved
+}
+
+func (u *users) dismissHost() {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.hasHost = false
 }
 
 // reserve keeps new instances out and the volume mounted until unreserve. It fails unless the volume is open.

@@ -33,6 +33,8 @@ type holding struct {
 	// OnlyCheck makes the holder check its view instead of mounting it.
 	OnlyCheck bool
 	MustCheck bool // see holder.Request
+	// Directories is the file that lists the host's live directories. A view has none.
+	Directories string `json:",omitzero"`
 
 	image *os.File // if set, it is mounted instead of a volume
 }
@@ -48,10 +50,10 @@ func (h holding) command(directory string) (*exec.Cmd, error) {
 	return command, os.MkdirAll(mountPoint(directory), 0o700)
 }
 
-func holdView(directory, argument string) error {
+func runHolder(directory, argument string) error {
 	var h holding
 	if err := json.Unmarshal([]byte(argument), &h); err != nil {
-		return fmt.Errorf("decode the description of the view: %w", err)
+		return fmt.Errorf("decode the description of the mount: %w", err)
 	}
 	return hold(directory, h)
 }

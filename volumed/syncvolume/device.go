@@ -27,8 +27,51 @@ type device struct {
 	result *holder.Snapshot // see holder.Undo
 }
 
+const (
+	// detachAttempts is the number of mounts that detach tries. A live directory can keep only the first one busy.
+	detachAttempts = 3
+	// remountTimeout is how long detach waits for the next mount.
+	remountTimeout = time.Minute
+)
+
 // detach stops the workloads and unmounts the volume. The caller closes the result.
+//
+// If a process of the host keeps the file system alive, the mount ends, which cuts that process off from the device. detach then
+// goes on with the next mount.
 func (g *group) detach(ctx context.Context) (*device, error) {
+	for attempt := 1; ; attempt++ {
+		d, err := g.detachMount(ctx)
+		if !errors.Is(err, holder.ErrBusy) || attempt == detachAttempts {
+			return d, err
+		}
+
+		slog.Info("a process of the host has kept the volume busy, so its mount has ended", "volume", g.name)
+		if err := g.awaitMount(ctx); err != nil {
+			return nil, fmt.Errorf("nothing was changed: %w", err)
+		}
+	}
+}
+
+// awaitMount waits until a new holder has mounted the volume, or has found it too damaged for that.
+func (g *group) awaitMount(ctx context.Context) error {
+	for began := time.Now(); ctx.Err() == nil; time.Sleep(restartWait / 20) {
+		err := g.sync(ctx)
+		if err == nil {
+			return nil
+		}
+		if time.Since(began) < remountTimeout {
+			continue
+		}
+
+		if errors.Is(err, holder.ErrNotMounted) {
+			return nil
+		}
+		return err
+	}
+	return ctx.Err()
+}
+
+func (g *group) detachMount(ctx context.Context) (*device, error) {
 	conn, err := holder.Dial(g.driver.mountDirectory(g.name))
 	if err != nil {
 		return nil, volume.ErrNotOwner

@@ -80,6 +80,8 @@ type contents struct {
 	withheld    uint64   // see holder.Grant
 	volumes     []string // the names of its top directories
 	unusedMount uint64   // see holder.Snapshot
+
+	isLive, isGuarded bool // see holder.Grant
 }
 
 // snapshot returns the description of a snapshot with these contents.
@@ -99,6 +101,7 @@ func (g *group) measure(ctx context.Context) (c contents, err error) {
 		}
 
 		c.withheld = grant.Withheld
+		c.isLive, c.isGuarded = grant.IsLive, grant.IsGuarded
 		volumes, err := archive.VolumesIn(root)
 		if err != nil { // damage must prevent neither a snapshot nor a restore
 			ratelog.Warn("cannot list the directories of a volume", "volume", g.name, "error", err)
@@ -252,6 +255,11 @@ func (g *group) snapshotFor(ctx context.Context, q *volumepb.Request, why filere
 			return recent, nil
 		}
 	}
+	if why.Reason == volumepb.ReasonBeforeRestore {
+		if err := g.excludeHost(ctx); err != nil {
+			return taken, err
+		}
+	}
 	if !q.Stop {
 		return g.snapshot(ctx, why)
 	}
@@ -261,6 +269,35 @@ func (g *group) snapshotFor(ctx context.Context, q *volumepb.Request, why filere
 		return err
 	})
 	return taken, err
+}
+
+// holdTimeout is how long the hold of a project's restore may take to reach the holder.
+const holdTimeout = 30 * time.Second
+
+// excludeHost takes a volume from the processes that use its live directories, until the restore of its project has ended. Such a
+// restore saves the data long before it replaces it, and a write in between would be in neither.
+func (g *group) excludeHost(ctx context.Context) error {
+	for began := time.Now(); ; time.Sleep(restartWait / 20) {
+		c, err := g.measureIfMounted(ctx)
+		if err != nil || !c.isLive {
+			return err
+		}
+		if c.isGuarded {
+			break
+		}
+		if time.Since(began) > holdTimeout {
+			return errors.New("the volume's live directory is still in use, because this host has not learned of the restore")
+		}
+	}
+
+	d, err := g.detach(ctx)
+	if err != nil {
+		return err
+	}
+	defer d.close()
+
+	d.reopen()
+	return nil
 }
 
 // keepForBackup keeps the snapshot that a destination is about to get, and the one that it got last. It reports whether that one

@@ -95,6 +95,7 @@ var Helpers = []HelperSpec{
 			unix.CAP_SETUID,       // run e2fsck without privileges
 			unix.CAP_SETGID,       // the same
 			unix.CAP_MKNOD,        // give e2fsck a private node of one loop device
+			unix.CAP_SETFCAP,      // show the files of a container's root as the host's root in a live directory
 		},
 	},
 	{

@@ -250,6 +250,9 @@ func classifyVolume(name []byte) (Category, wire.CellID) {
 	if !ok {
 		volume, cell, ok = cutLastCell(name[len(PrefixVolume):], ".sync.")
 	}
+	if !ok {
+		volume, cell, ok = cutLastCell(name[len(PrefixVolume):], ".dir.")
+	}
 
 	return ifWellFormed(ok && len(volume) > 0, SingleWriter, cell)
 }

@@ -365,3 +365,6 @@ func (g volume) Paused() bool {
 
 // IsInSync implements volumes.Volume. A replica has only the latest snapshot.
 func (volume) IsInSync(wire.CellID) bool { return false }
+
+// HasDirectory implements volumes.Volume. Only a synchronous volume can have a live directory.
+func (volume) HasDirectory(wire.CellID) bool { return false }

@@ -23,17 +23,20 @@ func (c *Driver) Borrow(name string) (release func()) {
 	}
 }
 
+// isBorrowed reports whether something other than a workload uses the volume on this cell.
+func (g *group) isBorrowed() bool { return g.borrowers > 0 || g.HasDirectory(g.self) }
+
 // quota returns the most bytes that the group may take, or 0 if it has no limit.
 func (g *group) quota() int64 {
 	if g.demand != nil {
 		return g.demand.Quota()
 	}
-	if g.borrowers == 0 && !g.local.GetTidying() {
+	if !g.isBorrowed() && !g.local.GetTidying() {
 		return 0 // the volume is not to be mounted, so the device does not grow
 	}
 
-	// No running workload uses the volume, but it is mounted for a backup or a restore; see Borrow. The device must not
-	// outgrow the size= of a workload that will use it again.
+	// No running workload uses the volume, but it is mounted for a backup, a restore or a live directory. The device
+	// must not outgrow the size= of a workload that will use it again.
 	stopped := g.volumes.Declared(g.name)
 	if len(stopped.Keys) == 0 {
 		return g.local.GetSize() // no workload is left to give a size, so it keeps the present one

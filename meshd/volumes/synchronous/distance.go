@@ -202,7 +202,8 @@ func (d *distances) campaignTurn() time.Duration {
 func (r reporter) reportDistantOwner() {
 	owner, _ := r.owner()
 	present := r.distances.commitTime(owner)
-	if present <= workload.NearRoundTrip || present == unmeasured || r.waitsForOwner() {
+	staysAnyway := r.waitsForOwner() || r.HasDirectory(owner)
+	if present <= workload.NearRoundTrip || present == unmeasured || staysAnyway {
 		return
 	}
 

@@ -95,10 +95,8 @@ func (g *group) desiredHistory() *volumepb.History {
 	}
 
 	// quota also returns 0 for a group that no workload or borrower uses, and that does not mean "no limit".
-	want.Grows = (g.demand != nil || g.borrowers > 0) && g.quota() == 0
-	if d := g.demand; d != nil {
-		want.EverySeconds = d.EverySeconds
-	}
+	want.Grows = (g.demand != nil || g.isBorrowed()) && g.quota() == 0
+	want.EverySeconds = g.snapshotSeconds(g.self)
 
 	return want
 }

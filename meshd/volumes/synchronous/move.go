@@ -166,6 +166,8 @@ func (l *leader) destinations() []wire.CellID {
 		return append(choices, l.possibleHosts()...)
 	case l.shouldEvacuate():
 		return append(choices, l.refuges()...)
+	case l.demand == nil:
+		return l.homes()
 	}
 
 	return choices

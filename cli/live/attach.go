@@ -1,0 +1,331 @@
+package live
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
+	"colloid.net/cli/movedcmd"
+	"colloid.net/cli/plan"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/livedir"
+	"colloid.net/ipc/api"
+)
+
+// originals is the directory of a project that receives the directories which attach replaces.
+const originals = "before-colloid"
+
+// mountTimeout is how long attach waits for mountd.
+const mountTimeout = 30 * time.Second
+
+// Commands returns the commands that belong below `colloid volumes`.
+func Commands(a *client.App) []*cobra.Command {
+	return []*cobra.Command{attachCommand(a), detachCommand(a), rootCommand(a)}
+}
+
+// AttachOptions are the flags of `colloid volumes attach`.
+type AttachOptions struct {
+	Force, FollowsLinks bool
+}
+
+func attachCommand(a *client.App) *cobra.Command {
+	var o AttachOptions
+	var allowed []string
+	command := &cobra.Command{
+		Use:   "attach [DIR]",
+		Short: "Mount a project's volumes on its directories, such as ./data",
+		Long: `Makes a directory of the Compose project live: programs on this host then share its files with the services, as
+under Docker. Without DIR, the command attaches every directory that can be live. Run it on a host of the cluster. It
+needs root or sudo, and the project keeps running.
+
+The command moves the present directory to before-colloid/DIR, and deletes nothing. Whenever this host lacks the volume,
+as after a failover, the directory refuses everyone, so that a backup job fails instead of saving nothing.
+
+The command refuses if the directory has changed since it filled the volume, if another host has it attached, or if
+Docker could start the project on the same files. --force overrides those checks.`,
+		Example: "  colloid volumes attach\n  colloid volumes attach ./data --follow-symlinks",
+		Args:    cobra.MaximumNArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			f := a.Project
+			project, err := a.LoadProject(compose.Options{
+				Files: f.Files, Name: f.Name, Directory: f.Directory, Profiles: f.Profiles, EnvFiles: f.EnvFiles,
+			}, allowed)
+			if err != nil {
+				return exit.Errorf(exit.Usage, "%w", err)
+			}
+			if project == nil {
+				return exit.Errorf(exit.Usage, "this directory has no compose.yaml\n  Run the command in the project's directory.")
+			}
+
+			return a.With(func(s *client.Session) error { return attachNamed(command.Context(), s, project, arguments, o) })
+		},
+	}
+
+	command.Flags().BoolVar(&o.Force, "force", false, "attach despite a changed directory, Docker, or a live directory on another host")
+	command.Flags().BoolVar(&o.FollowsLinks, "follow-symlinks", false, "let the host's programs follow the symbolic links that a container makes")
+	command.Flags().StringArrayVar(&allowed, "allow-path", nil,
+		"file or directory outside the project that it may use without a question; may be repeated")
+	return a.InProject(command)
+}
+
+func attachNamed(ctx context.Context, s *client.Session, project *compose.Project, names []string, o AttachOptions) error {
+	if _, err := localCell(s); err != nil {
+		return err
+	}
+
+	all, err := deployedCandidates(s, project)
+	if err != nil {
+		return err
+	}
+	if len(names) > 0 {
+		path := resolveParent(names[0])
+		all = slices.DeleteFunc(all, func(c Candidate) bool { return c.Path != path })
+	}
+	if len(all) == 0 {
+		return exit.Errorf(exit.Failed, "%s has no volume for %s\n  Only a directory that a deployed service mounts for writing can be live.",
+			project.Spelling, append(names, "a directory")[0])
+	}
+
+	// Without a name, a directory that can never be live is no failure, unless all are such.
+	isPossible := func(c Candidate) bool { return c.Obstacle == nil }
+	var failures []string
+	for _, c := range all {
+		if c.Obstacle != nil && slices.ContainsFunc(all, isPossible) {
+			s.App.Talk("%s cannot be live: %v", c.Name, c.Obstacle)
+		} else if err := Attach(ctx, s, project, c, o); err != nil {
+			failures = append(failures, err.Error())
+		}
+	}
+
+	if len(failures) > 0 {
+		return &exit.Error{Code: exit.Failed, Lines: failures}
+	}
+	return nil
+}
+
+// resolveParent returns an absolute path in which only the last element may be a link.
+func resolveParent(path string) string {
+	path, _ = filepath.Abs(path) // without a working directory, nothing matches
+	return filepath.Join(filetree.ResolveNew(filepath.Dir(path)), filepath.Base(path))
+}
+
+// localCell returns the ID of this machine's cell, if that can have live directories.
+func localCell(s *client.Session) (string, error) {
+	cell, isSystem, err := s.LocalCell()
+	switch {
+	case err != nil:
+		return "", err
+	case cell == "":
+		return "", exit.Errorf(exit.Failed, "this machine is not a host of the cluster\n  Run the command on the host that has the project's directory.")
+	case !isSystem || !hostIsReady():
+		return "", exit.Errorf(exit.Failed, "a live directory needs Colloid's package and systemd, which lock it at each boot")
+	}
+	return cell, nil
+}
+
+// Attach makes one directory live, and waits until it has its volume. It can be repeated.
+func Attach(ctx context.Context, s *client.Session, project *compose.Project, c Candidate, o AttachOptions) error {
+	if c.Obstacle != nil {
+		return exit.Errorf(exit.Failed, "%s cannot be live: %w", c.Name, c.Obstacle)
+	}
+
+	cell, err := localCell(s)
+	if err != nil {
+		return err
+	}
+	status, err := s.Status()
+	if err != nil {
+		return err
+	}
+
+	v := plan.FindVolume(status, c.Group)
+	if v == nil || v.Owner == "" {
+		return exit.Errorf(exit.Failed, "cannot attach %s: volume %s has not been created\n  Start the project first.", c.Name, c.Group)
+	}
+	if others := slices.DeleteFunc(slices.Clone(v.AttachedTo), func(id string) bool { return id == cell }); len(others) > 0 && !o.Force {
+		return exit.Errorf(exit.Failed, "cannot attach %s: %s has a live directory of volume %s\n"+
+			"  Run `colloid volumes detach` there. Or add --force, and only the host that runs the project has the files.",
+			c.Name, client.CellName(status, others[0]), c.Group)
+	}
+
+	c.FollowsLinks = o.FollowsLinks
+	r := request{Directory: c.Directory, Project: c.Project, Spelling: project.Spelling, Force: o.Force}
+	if !o.Force && mayHaveOwnFiles(c.Path) {
+		r.Fingerprint, err = volumes.Fingerprint(ctx, s, c.Group, c.Volume)
+		if err != nil {
+			return exit.Wrap("compare "+c.Name+" with its volume", err)
+		}
+	}
+
+	done, err := r.send(ctx, s.App)
+	if err != nil {
+		return exit.Wrap("attach "+c.Name, err)
+	}
+
+	s.App.Result.Add(client.KindVolume, c.Volume, "attached")
+	if done.Original != "" {
+		s.App.Talk("the previous %s is kept in %s", c.Name, done.Original)
+	}
+	s.App.TalkOnce("note: a backup of a parent directory with --one-file-system skips the data in a live directory")
+	return awaitVolume(ctx, s, c, cell)
+}
+
+// mayHaveOwnFiles reports false if a path is missing, empty or already live.
+func mayHaveOwnFiles(path string) bool {
+	table, _ := hostaccess.LocalMounts()
+	entries, err := os.ReadDir(path)
+	isEmpty := errors.Is(err, os.ErrNotExist) || (err == nil && len(entries) == 0)
+	return !isEmpty && livedir.Near(table, path) != path
+}
+
+// awaitVolume reports the state of a directory that has just been attached.
+func awaitVolume(ctx context.Context, s *client.Session, c Candidate, cell string) error {
+	err := s.Await(ctx, client.Within(mountTimeout, func() (bool, error) {
+		table, err := hostaccess.LocalMounts()
+		if err != nil {
+			return false, err
+		}
+		status, err := s.Status()
+		if err != nil {
+			return false, err
+		}
+
+		// The next command may depend on what the cluster knows.
+		v := plan.FindVolume(status, c.Group)
+		if v == nil || !slices.Contains(v.AttachedTo, cell) {
+			return false, nil
+		}
+
+		if layer, top := livedir.LayerAt(table, c.Path); layer == livedir.Volume && top.Root == "/"+c.Volume {
+			s.App.Data("%s is live", c.Name)
+			return true, nil
+		}
+		if v.Owner == cell || v.State == api.VolumeStopped { // a stopped volume comes here by itself
+			return false, nil
+		}
+
+		s.App.Data("%s is attached", c.Name)
+		s.App.TalkOnce("warning: the directory is locked, because the project runs on %s\n"+
+			"  To bring the project here, run `colloid cluster rebalance`.", client.CellName(status, v.Owner))
+		return true, nil
+	}))
+	if errors.Is(err, client.ErrTimeout) {
+		return exit.Errorf(exit.Failed, "%s is attached, but is still locked\n  See `colloid status`.", c.Name)
+	}
+	return err
+}
+
+// Offer follows the first deploy of a directory on a host. On a terminal it asks whether to attach that directory, and otherwise it
+// prints the command. It returns the volumes that are not attached, but could be.
+func Offer(ctx context.Context, s *client.Session, project *compose.Project, mayAsk bool) (remaining []string) {
+	a := s.App
+	record := a.OfferedDirectories(project.Name)
+	var offered []string
+	if known := record.Load(); known != nil {
+		offered = *known
+	}
+
+	for _, c := range Attachable(s, project) {
+		if slices.Contains(offered, c.Path) {
+			remaining = append(remaining, c.Volume)
+			continue
+		}
+		offered = append(offered, c.Path)
+		_ = record.Save(&offered) // without the record, the offer is repeated
+
+		isWanted := mayAsk && a.IsInteractive() &&
+			a.Ask("Mount volume %s on %s, so that this host shares its files with the services? [y/N]", c.Volume, c.Name) == client.Yes
+		if isWanted {
+			err := Attach(ctx, s, project, c, AttachOptions{})
+			if err == nil {
+				continue
+			}
+			a.Talk("warning: %v", err)
+		}
+
+		remaining = append(remaining, c.Volume)
+		a.TalkOnce("%s does not have the services' files\n  %s", c.Name, Advice)
+	}
+	return remaining
+}
+
+// Advice is the remedy for a directory that is stale, and could be live.
+const Advice = "To share the directory with the services, as under Docker, run `colloid volumes attach`."
+
+// request is the work of root's half.
+type request struct {
+	livedir.Directory
+
+	// These are for attach.
+	Project     string `json:"project,omitempty"`  // the project's directory
+	Spelling    string `json:"spelling,omitempty"` // the project's name under Docker
+	Fingerprint []byte `json:"fingerprint,omitempty"`
+	Force       bool   `json:"force,omitempty"`
+
+	Detaches bool `json:"detaches,omitempty"`
+	NoData   bool `json:"no_data,omitempty"`
+}
+
+// response is the result of root's half.
+type response struct {
+	Original string `json:"original,omitempty"` // where the previous directory is, relative to the project
+	Error    string `json:"error,omitempty"`
+}
+
+func (r request) send(ctx context.Context, a *client.App) (done response, err error) {
+	if a.Root {
+		done = r.answer(ctx, a)
+	} else {
+		input, _ := json.Marshal(r) // it has only strings and booleans
+		output, err := movedcmd.AsRoot(ctx, a, input, "volumes", rootCommandName)
+		if err != nil {
+			return done, err
+		}
+		if err := json.Unmarshal(output, &done); err != nil {
+			return done, exit.Errorf(exit.Failed, "read the answer of the installed colloid: %w", err)
+		}
+	}
+
+	if done.Error != "" {
+		return done, exit.Errorf(exit.Failed, "%s", done.Error)
+	}
+	return done, nil
+}
+
+func (r request) answer(ctx context.Context, a *client.App) response {
+	original, err := r.perform(ctx, a)
+	if err != nil {
+		return response{Error: err.Error()}
+	}
+	return response{Original: original}
+}
+
+const rootCommandName = "change-directory"
+
+// rootCommand returns the command through which a request reaches root.
+func rootCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         rootCommandName,
+		Hidden:      true,
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
+		RunE: func(command *cobra.Command, _ []string) error {
+			var r request
+			if err := json.NewDecoder(a.Input).Decode(&r); err != nil {
+				return exit.Errorf(exit.Usage, "read a request from standard input: %w", err)
+			}
+			return json.NewEncoder(a.Output).Encode(r.answer(command.Context(), a))
+		},
+	}
+}

@@ -1,0 +1,169 @@
+package live
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/cli/output"
+	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/livedir"
+)
+
+// detach is root's half of `colloid volumes detach`. The entry goes last, because a placeholder without one would lose its guard.
+func (h *host) detach() error {
+	var err error
+	layer, mount := livedir.LayerAt(h.table, h.Path)
+
+	switch {
+	case layer == livedir.Foreign:
+		return errors.New("something else is mounted there\n  Unmount that first.")
+	case h.NoData && h.hasPlaceholder():
+		err = removePlaceholder(h.Path)
+	case h.NoData:
+	case layer == livedir.Volume:
+		err = h.copyOut(mount)
+	case h.hasPlaceholder():
+		return errors.New("the directory is locked, because this host has not mounted its volume\n  See `colloid status`.")
+	default:
+		return errors.New("the directory has been moved or replaced\n" +
+			"  If the project has moved, run `colloid volumes attach` there. To leave the path as it is, add --no-data.")
+	}
+	if err != nil {
+		return err
+	}
+
+	return h.writeList(h.list.Without(func(d livedir.Directory) bool { return d.Path == h.Path }))
+}
+
+// copyOut replaces the live directory with a copy of its files.
+func (h *host) copyOut(mount hostaccess.Mount) (err error) {
+	if err := checkUnused(h.Path); err != nil {
+		return err
+	}
+	if below := h.table.Below(h.Path); len(below) > 0 {
+		return fmt.Errorf("something is mounted on %s\n  Unmount that first.", below[0].Point)
+	}
+
+	source, err := livedir.Open(h.Path)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+
+	// A cron job's write must fail, and not go to the volume after its file has been copied.
+	if err := setReadOnly(source, true); err != nil {
+		return fmt.Errorf("a process is writing there: %w", err)
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, setReadOnly(source, false))
+		}
+	}()
+
+	sibling, err := openEntry(filepath.Join(filepath.Dir(h.Path), "."+filepath.Base(h.Path)+".colloid-copy"))
+	if err != nil {
+		return err
+	}
+	defer sibling.parent.Close()
+
+	_ = os.RemoveAll(sibling.pinned())                    // left by an interrupted command; the copy reports a failure
+	defer func() { _ = os.RemoveAll(sibling.pinned()) }() // it is gone after a success
+
+	if err := h.copyFiles(source, sibling); err != nil {
+		return err
+	}
+
+	// The files of a mount that has ended may be older than the volume's.
+	table, err := hostaccess.LocalMounts()
+	if _, now := livedir.LayerAt(table, h.Path); err != nil || now.ID != mount.ID || now.Device != mount.Device {
+		return errors.New("this host has lost the volume during the copy\n  Repeat the command.")
+	}
+
+	return replacePlaceholder(h.Path, func(e entry) error {
+		return os.NewSyscallError("rename the copy", unix.Renameat(e.fd(), sibling.name, e.fd(), e.name))
+	})
+}
+
+// copyFiles copies a directory to a new one, durably. It fails if a file changes meanwhile.
+func (h *host) copyFiles(source *os.File, to entry) error {
+	before, err := survey(source)
+	if err != nil {
+		return err
+	}
+
+	var disk unix.Statfs_t
+	if err := unix.Fstatfs(to.fd(), &disk); err != nil {
+		return os.NewSyscallError("statfs", err)
+	}
+	if free := disk.Bavail * uint64(disk.Bsize); free < before.bytes {
+		return fmt.Errorf("the files need %s, and the disk has %s of free space\n  Free some space.", output.Size(before.bytes), output.Size(free))
+	}
+
+	if err := unix.Mkdirat(to.fd(), to.name, 0o700); err != nil {
+		return &os.PathError{Op: "create", Path: to.path(), Err: err}
+	}
+	target, err := to.open()
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+
+	command := h.command("cp", "--archive", "/proc/self/fd/3/.", "/proc/self/fd/4/.")
+	command.ExtraFiles = []*os.File{source, target}
+	if _, err := outputOf(command); err != nil {
+		return fmt.Errorf("copy the files: %w", err)
+	}
+	if err := to.syncParent(); err != nil {
+		return err
+	}
+
+	after, err := survey(source)
+	if err == nil && after != before {
+		return errors.New("the files have changed during the copy\n  Stop the project and the programs that write there, and repeat the command.")
+	}
+	return err
+}
+
+// contents describes a directory tree.
+type contents struct {
+	bytes  uint64 // on disk
+	digest [sha256.Size]byte
+}
+
+// survey reads no file. The change time shows every write.
+func survey(directory *os.File) (c contents, err error) {
+	hash := sha256.New()
+	isCounted := map[uint64]bool{}
+	err = filepath.WalkDir(livedir.PathOf(directory)+"/.", func(path string, e fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		info, err := e.Info()
+		if err != nil {
+			return err
+		}
+
+		status := info.Sys().(*syscall.Stat_t)
+		fmt.Fprintf(hash, "%q %d %d %v\n", path, status.Ino, status.Size, status.Ctim)
+		if !isCounted[status.Ino] {
+			c.bytes += uint64(status.Blocks) * 512
+		}
+		if status.Nlink > 1 {
+			isCounted[status.Ino] = true
+		}
+		return nil
+	})
+	if err != nil {
+		return c, fmt.Errorf("list the files: %w", err)
+	}
+
+	hash.Sum(c.digest[:0])
+	return c, nil
+}

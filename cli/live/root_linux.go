@@ -1,0 +1,270 @@
+package live
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/cli/client"
+	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/livedir"
+)
+
+// lockPath orders the commands that change the list. Only root can open it, so no other user can hold them up.
+const lockPath = "/run/colloid-directories.lock"
+
+// host is root's view of this machine during one request.
+type host struct {
+	request
+	ctx   context.Context
+	app   *client.App
+	list  livedir.List
+	table hostaccess.Mounts
+}
+
+// perform carries out a request as root. It returns response.Original.
+func (r request) perform(ctx context.Context, a *client.App) (original string, err error) {
+	lock, err := os.OpenFile(lockPath, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return "", err
+	}
+	defer lock.Close()
+
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return "", errors.New("another command is attaching or detaching a directory\n  Wait for that command.")
+	}
+
+	h := &host{request: r, ctx: ctx, app: a}
+	h.list, err = Read(a)
+	if err != nil {
+		return "", err
+	}
+	h.table, err = hostaccess.LocalMounts()
+	if err != nil {
+		return "", err
+	}
+
+	if r.Detaches {
+		return "", h.detach()
+	}
+	return h.attach()
+}
+
+// writeList replaces the list, and has the guards mounted at each boot for as long as it has entries.
+func (h *host) writeList(list livedir.List) error {
+	if len(list) > 0 {
+		if err := h.run("systemctl", "--quiet", "--no-reload", "enable", guardUnit); err != nil {
+			return err
+		}
+		if err := h.run("sync", "--file-system", "/etc/systemd/system"); err != nil {
+			return err
+		}
+	}
+
+	if err := list.Write(listPath(h.app)); err != nil {
+		return fmt.Errorf("write the list of live directories: %w", err)
+	}
+	if len(list) == 0 {
+		_ = h.run("systemctl", "--quiet", "--no-reload", "disable", guardUnit) // without the list, the unit does nothing
+	}
+	return nil
+}
+
+// systemPath is the PATH of root's half, which sudo starts without an environment.
+const systemPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin"
+
+func (h *host) command(name string, arguments ...string) *exec.Cmd {
+	return exec.CommandContext(h.ctx, "/usr/bin/env", append([]string{"PATH=" + systemPath, name}, arguments...)...)
+}
+
+func (h *host) run(name string, arguments ...string) error {
+	_, err := outputOf(h.command(name, arguments...))
+	return err
+}
+
+// outputOf runs a command. Its error has the first line of the command's own.
+func outputOf(command *exec.Cmd) ([]byte, error) {
+	var problems strings.Builder
+	command.Stderr = &problems
+
+	output, err := command.Output()
+	if first, _, _ := strings.Cut(problems.String(), "\n"); err != nil && first != "" {
+		return nil, errors.New(first)
+	}
+	return output, err
+}
+
+// entry is a name in an open directory. Whoever owns the project may rename its directories meanwhile, but cannot redirect root.
+type entry struct {
+	parent *os.File
+	name   string
+}
+
+func openEntry(path string) (entry, error) {
+	parent, err := livedir.Open(filepath.Dir(path))
+	return entry{parent, filepath.Base(path)}, err
+}
+
+func (e entry) fd() int { return int(e.parent.Fd()) }
+
+func (e entry) path() string { return filepath.Join(e.parent.Name(), e.name) }
+
+// pinned returns a path through the open parent.
+func (e entry) pinned() string { return filepath.Join(livedir.PathOf(e.parent), e.name) }
+
+// open opens the directory with the entry's name.
+func (e entry) open() (*os.File, error) {
+	fd, err := unix.Openat(e.fd(), e.name, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, &os.PathError{Op: "open", Path: e.path(), Err: err}
+	}
+	return os.NewFile(uintptr(fd), e.path()), nil
+}
+
+// syncParent makes the changes to the entry durable.
+func (e entry) syncParent() error {
+	parent, err := entry{e.parent, "."}.open()
+	if err != nil {
+		return err
+	}
+	defer parent.Close()
+
+	return os.NewSyscallError("syncfs", unix.Syncfs(int(parent.Fd())))
+}
+
+// flagImmutable is FS_IMMUTABLE_FL; see ioctl_iflags(2).
+const flagImmutable = 0x10
+
+func setImmutable(directory *os.File, isImmutable bool) error {
+	flags, err := unix.IoctlGetUint32(int(directory.Fd()), unix.FS_IOC_GETFLAGS)
+	if err == nil {
+		flags &^= flagImmutable
+		if isImmutable {
+			flags |= flagImmutable
+		}
+		err = unix.IoctlSetPointerInt(int(directory.Fd()), unix.FS_IOC_SETFLAGS, int(flags))
+	}
+	if err != nil {
+		return fmt.Errorf("change the immutable attribute of %s: %w", directory.Name(), err)
+	}
+	return nil
+}
+
+// errNoPlaceholder means that a directory has something of its own.
+var errNoPlaceholder = errors.New("it is not the placeholder of a live directory")
+
+// openPlaceholder opens a placeholder on which nothing is mounted. An interrupted command may have left it mutable.
+func (e entry) openPlaceholder() (*os.File, error) {
+	placeholder, err := e.open()
+	if err != nil {
+		return nil, err
+	}
+
+	var status unix.Stat_t
+	names, _ := placeholder.Readdirnames(1)
+	isRootsOwn := unix.Fstat(int(placeholder.Fd()), &status) == nil && status.Mode&0o7777 == 0 && status.Uid == 0
+	if !isRootsOwn || len(names) > 0 {
+		placeholder.Close()
+		return nil, errNoPlaceholder
+	}
+	return placeholder, nil
+}
+
+// beneath calls work in a mount namespace in which no live directory is mounted on a path. work gets the entry at that path.
+//
+// Linux refuses to rename or remove a directory only if it is a mount point in the caller's own namespace. The rest of the host
+// therefore keeps its guard until the very call that replaces the placeholder, and never sees that empty directory.
+func beneath(path string, work func(entry) error) error {
+	result := make(chan error)
+	var run func()
+	run = func() {
+		// A goroutine that ends while it is locked takes its thread and that namespace along. The main thread cannot end.
+		runtime.LockOSThread()
+		if unix.Gettid() != unix.Getpid() {
+			result <- workBeneath(path, work)
+			return
+		}
+
+		defer runtime.UnlockOSThread()
+		isElsewhere := make(chan struct{})
+		go func() {
+			runtime.LockOSThread()
+			close(isElsewhere)
+			run()
+		}()
+		<-isElsewhere
+	}
+
+	go run()
+	return <-result
+}
+
+func workBeneath(path string, work func(entry) error) error {
+	if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS); err != nil {
+		return fmt.Errorf("create a mount namespace: %w", err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		return fmt.Errorf("isolate the mount namespace: %w", err)
+	}
+
+	for range 2 { // the volume and the guard
+		if err := livedir.Unmount(path); err != nil && !errors.Is(err, unix.EINVAL) {
+			return err
+		}
+	}
+
+	e, err := openEntry(path)
+	if err != nil {
+		return err
+	}
+	defer e.parent.Close()
+
+	return work(e)
+}
+
+// removePlaceholder removes the placeholder at a path, and with it all mounts on it.
+func removePlaceholder(path string) error {
+	return replacePlaceholder(path, func(e entry) error { return unix.Unlinkat(e.fd(), e.name, unix.AT_REMOVEDIR) })
+}
+
+// replacePlaceholder lets change rename or remove the placeholder at a path, and makes that durable. If the placeholder still exists
+// afterwards, it is immutable.
+func replacePlaceholder(path string, change func(entry) error) error {
+	return beneath(path, func(e entry) error {
+		placeholder, err := e.openPlaceholder()
+		if err != nil {
+			return err
+		}
+		defer placeholder.Close()
+
+		if err := setImmutable(placeholder, false); err != nil {
+			return err
+		}
+		err = change(e)
+
+		var status unix.Stat_t
+		if unix.Fstat(int(placeholder.Fd()), &status) != nil || status.Nlink > 0 {
+			err = errors.Join(err, setImmutable(placeholder, true))
+		}
+		if err != nil {
+			return err
+		}
+		return e.syncParent()
+	})
+}
+
+// setReadOnly changes the mount of an open directory.
+func setReadOnly(mount *os.File, isReadOnly bool) error {
+	change := unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY}
+	if isReadOnly {
+		change = unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
+	}
+	return unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &change)
+}

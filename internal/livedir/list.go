@@ -1,0 +1,143 @@
+// Package livedir describes the live directories of a host: the directories of projects on which mountd mounts their volumes.
+// docs/design/live-directories.md has the design.
+//
+// A live directory has three layers:
+//
+//   - The placeholder is an empty, immutable directory of root with mode 0. Only root can make one.
+//   - The guard is a mount of the placeholder in which its owner has no ID, so that even root gets EACCES.
+//   - The volume lies on top while the host has its current data.
+package livedir
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/safepath"
+	"colloid.net/internal/workload"
+)
+
+// DirectoriesMax limits the live directories of one host.
+const DirectoriesMax = 128
+
+// Directory is a path at which root has agreed to see a volume.
+type Directory struct {
+	Path   string `json:"path"`  // absolute, and without links
+	Group  string `json:"group"` // as "colloid volumes" names it
+	Volume string `json:"volume"`
+	// FollowsLinks lets the host's programs follow the symbolic links in the volume, which a container may have made.
+	FollowsLinks bool `json:"follow_symlinks,omitempty"`
+}
+
+// Validate returns an error unless the path may be live, and the names are safe as file names.
+func (d Directory) Validate() error {
+	if danger := hostaccess.PathDanger(d.Path); danger != "" {
+		return errors.New(danger)
+	}
+	if !workload.ValidHostPath(d.Path) || !workload.ValidVolumeGroup(d.Group) || !workload.ValidName(d.Volume) {
+		return fmt.Errorf("%.200q has an invalid path, group or volume", d.Path)
+	}
+	return nil
+}
+
+// List has the live directories of a host, no two of which overlap.
+type List []Directory
+
+// ListPath returns the file of the list, given the directory of host policy. The file lies beside that directory, which may be on an
+// encrypted disk, because the guards are needed before any disk is unlocked.
+func ListPath(policyDirectory string) string {
+	return filepath.Clean(policyDirectory) + "-directories.json"
+}
+
+// Read returns the list in a file, which may be missing.
+func Read(path string) (List, error) {
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	list, err := Parse(text)
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", path, err)
+	}
+	return list, nil
+}
+
+// Parse decodes and validates a list.
+func Parse(text []byte) (list List, err error) {
+	if err := json.Unmarshal(text, &list); err != nil {
+		return nil, err
+	}
+	if err := list.Validate(); err != nil {
+		return nil, err
+	}
+	return list, nil
+}
+
+// Validate returns an error if the list is too long, or if a directory is invalid or overlaps another.
+func (l List) Validate() error {
+	if len(l) > DirectoriesMax {
+		return fmt.Errorf("a host can have at most %d live directories", DirectoriesMax)
+	}
+
+	for i, d := range l {
+		if err := d.Validate(); err != nil {
+			return err
+		}
+		if other := l[:i].Overlapping(d.Path); other != nil {
+			return fmt.Errorf("%s overlaps the live directory %s", d.Path, other.Path)
+		}
+	}
+	return nil
+}
+
+// Write replaces the file durably. An empty list has no file.
+func (l List) Write(path string) error {
+	if len(l) > 0 {
+		text, _ := json.MarshalIndent(l, "", "  ") // it has only strings and booleans
+		return safepath.WriteFile(path, append(text, '\n'), 0o644)
+	}
+
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return safepath.SyncDirectory(filepath.Dir(path))
+}
+
+func (l List) find(matches func(Directory) bool) *Directory {
+	if at := slices.IndexFunc(l, matches); at >= 0 {
+		return &l[at]
+	}
+	return nil
+}
+
+// At returns the directory with a path, or nil.
+func (l List) At(path string) *Directory {
+	return l.find(func(d Directory) bool { return d.Path == path })
+}
+
+// Overlapping returns a directory at, above or below a path, or nil.
+func (l List) Overlapping(path string) *Directory {
+	return l.find(func(d Directory) bool { return Overlap(d.Path, path) })
+}
+
+// WithVolume returns the directory of a volume, or nil.
+func (l List) WithVolume(name string) *Directory {
+	return l.find(func(d Directory) bool { return d.Volume == name })
+}
+
+// Without returns a copy of the list that lacks the matching directories.
+func (l List) Without(matches func(Directory) bool) List {
+	return slices.DeleteFunc(slices.Clone(l), matches)
+}
+
+// Overlap reports whether one of two clean paths is or contains the other.
+func Overlap(a, b string) bool { return workload.IsWithin(a, b) || workload.IsWithin(b, a) }
