@@ -125,7 +125,7 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	f.awaitOn(f.host(1), "colloid cells | grep -w dead")
 	f.shell("colloid cells replace host2 root@host2 --yes")
 	f.awaitOn(f.host(2), "colloid status | grep 'has been reinstalled'")
-	f.shell("colloid up -d", "media-scanner unchanged", "the service waits")
+	f.expect(1, "colloid up -d --timeout 5s", "media-scanner unchanged", "the service waits")
 	f.on(f.host(2), "test ! -e /srv/scans && install -d -o 65534 -g 65534 /srv/scans/in /srv/scans/out")
 	f.awaitOn(f.host(2), "test $(stat -c %u /srv/scans/in) = 1000")
 }
