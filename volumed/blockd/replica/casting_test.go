@@ -525,6 +525,25 @@ func TestAVolumeGrowsAndShrinksUnderOneMount(t *testing.T) {
 	})
 }
 
+func TestTheSpareMayDieWhileThreeVotersShrinkToTwo(t *testing.T) {
+	const moment = TickInterval / 2
+	for _, isBefore := range []bool{true, false} {
+		withAndWithoutWitness(t, func(p *pair) {
+			p.wanted = p.cells[:3]
+			p.awaitRecovery()
+
+			p.wanted = p.cells[:2]
+			if !isBefore {
+				p.catch("two voters", func() bool { return p.owner.replica.store.State.CountVoters() == 2 })
+				p.runFor(moment)
+			}
+			p.leaveSpareBehind()
+			p.runFor(5 * time.Second)
+			p.owner.expectFlushWithin(3 * time.Second)
+		})
+	}
+}
+
 func TestASecondVoterMayFailAsItJoins(t *testing.T) {
 	withAndWithoutWitness(t, func(p *pair) {
 		p.wanted = p.cells[:1]

@@ -22,6 +22,8 @@ type membership struct {
 	// entry, so the oldest of these is the bar for being current.
 	commits  [4]uint64
 	proposed uint64 // the index of the last change that this replica proposed
+	// leaving is the third voter if the last tick would have taken its vote, and otherwise 0; see confirmSpare.
+	leaving uint64
 
 	lastWrite uint64        // the index of the last applied entry that came from a mount, or was a ticket
 	recorded  time.Duration // when the members' positions were last proposed
@@ -112,13 +114,55 @@ func (r *Replica) isChanging() bool {
 
 // reconfigure proposes the next change of the members or the ticket, if any. The leader calls it on each tick.
 func (r *Replica) reconfigure() {
-	if r.isChanging() || !r.hasRoom() { // Raft allows one change at a time
+	r.members.leaving = 0
+	if !r.mayChange() {
 		return
 	}
 
+	switch c, ok := r.planChange(); {
+	case ok && r.leavesTwoVoters(c):
+		r.members.leaving = c.member.Replica
+	case ok:
+		r.proposeChange(c)
+	}
+}
+
+// mayChange reports whether a leader can propose a change now. Raft allows one at a time.
+func (r *Replica) mayChange() bool { return !r.isChanging() && r.hasRoom() }
+
+func (r *Replica) proposeChange(c change) {
 	_, last := r.store.Bounds()
-	if c, ok := r.planChange(); ok && r.raft.ProposeConfChange(c.encode()) == nil {
+	if r.raft.ProposeConfChange(c.encode()) == nil {
 		r.members.proposed = last + 1
+	}
+}
+
+func (r *Replica) leavesTwoVoters(c change) bool {
+	return c.kind == pb.ConfChangeAddLearnerNode && r.isVoter(c.member.Replica) && r.store.State.CountVoters() == 3
+}
+
+// Two voters without a ticket can commit nothing, not even a ticket, once one of them has died. That state cannot be skipped, so
+// confirmSpare and logFirstTicket keep it as short as two commits.
+
+// confirmSpare takes the third voter's vote when the remaining spare answers a heartbeat. A member that is Current may have been
+// dead for a second.
+func (r *Replica) confirmSpare(answered uint64) {
+	leaving := r.members.leaving
+	if leaving == 0 || answered == leaving || !r.isVoter(answered) || !r.leading() || !r.mayChange() {
+		return
+	}
+
+	r.members.leaving = 0
+	if c, ok := r.planChange(); ok && r.leavesTwoVoters(c) && c.member.Replica == leaving {
+		r.proposeChange(c)
+	}
+}
+
+// logFirstTicket is called after each event. The ticket names the leader, because asking a witness takes time.
+func (r *Replica) logFirstTicket() {
+	state := &r.store.State
+	if !state.Ticket.Exists() && state.CountVoters() == 2 && r.leading() && r.mayChange() {
+		r.proposeChange(ticketChange(store.Ticket{Replica: r.id}))
 	}
 }
 

@@ -242,6 +242,7 @@ func (r *Replica) process() error {
 		if !r.unsynced && !r.syncing { // the whole log is on disk, so the responses need no sync
 			r.respond(r.takeResponses())
 		}
+		r.logFirstTicket()
 	}
 
 	if err := r.casting.advance(); err != nil {
@@ -407,6 +408,9 @@ func (r *Replica) step(m *pb.Message) error {
 		_ = r.raft.ForgetLeader() // cannot fail
 	case pb.MsgAppResp, pb.MsgHeartbeatResp:
 		r.members.heard[m.GetFrom()] = r.now()
+		if m.GetType() == pb.MsgHeartbeatResp {
+			r.confirmSpare(m.GetFrom())
+		}
 	case pb.MsgTransferLeader:
 		r.noteHandoverRequest(m) // Raft would obey at once, although the volume is still mounted
 		return nil
