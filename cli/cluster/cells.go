@@ -101,7 +101,7 @@ comes back; "colloid cells revoke" prevents that.`,
 		},
 	}
 
-	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before ending the cluster's backups or notifications")
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before giving up a volume's data, or the cluster's backups or notifications")
 	return command
 }
 

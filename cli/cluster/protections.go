@@ -41,7 +41,8 @@ check back on.`,
 func confirmRemoval(a *client.App, status *api.Status, cell string, yes bool) error {
 	losesProtection := client.WarnOfLostProtections(a, status, cell)
 	losesReplica := volumes.WarnOfTwoReplicas(a, status, cell)
-	mustAsk := losesProtection || (losesReplica && a.IsInteractive())
+	losesData := cell != status.Cell.ID && volumes.WarnOfLostData(a, status, cell) // a cell that leaves hands its data over
+	mustAsk := losesProtection || losesData || (losesReplica && a.IsInteractive())
 	if !mustAsk || yes {
 		return nil
 	}

@@ -278,6 +278,18 @@ func (d *Deployment) Finish(ctx context.Context, s *client.Session, flags WaitFl
 	return err
 }
 
+// hasWorked reports whether the release that this deployment has ended was good, or at least served at that moment.
+func (d *Deployment) hasWorked(project string, ended *api.Release) bool {
+	if ended.Outcome != api.ReleaseUnproven {
+		return ended.Outcome == api.ReleaseGood
+	}
+
+	return !slices.ContainsFunc(d.Status.Workloads, func(w api.WorkloadStatus) bool {
+		isOnProbation := w.State == api.WorkloadUpdating && w.Ready >= w.Replicas
+		return ProjectOf(w.Key, w.Project) == project && !isOnProbation && !isComplete(&w)
+	})
+}
+
 // waysBack returns the commands that undo a failed release together with its changes to the data.
 func (d *Deployment) waysBack(s *client.Session) (lines []string) {
 	status, err := s.Status()
@@ -299,7 +311,7 @@ func (d *Deployment) waysBack(s *client.Session) (lines []string) {
 		}
 
 		target, err := h.LastGood()
-		if err != nil && ended != nil {
+		if err != nil && ended != nil && d.hasWorked(project, ended) {
 			target = ended
 		}
 

@@ -60,7 +60,7 @@ func DescribeKeys(a *client.App, specs []*workload.Spec) (lines []string) {
 		return nil
 	}
 
-	key := "a key for " + specs[0].WrittenProject()
+	key := fmt.Sprintf("a key for %s and any project named %s-*", specs[0].WrittenProject(), specs[0].Project)
 	if widened(trust.Operator{Role: trust.RoleDeploy}, specs).Role == trust.RoleAdmin {
 		key = "an admin's key, because no narrower key may deploy this project"
 	}

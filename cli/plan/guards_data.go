@@ -179,8 +179,9 @@ func checkUnreadGroups(j *judge, st *Step) []string {
 		return nil
 	}
 
-	return fault("%s would start on a new volume, but its data may be in an unused group of the project: %s\n"+
-		"  To continue with that data, add `x-colloid: {group: %s}` to the service. To start empty, deploy with --force.",
+	return fault("%s would start on a new volume, but its data may be in an unused group: %s\n"+
+		"  If you know that the group has this project's data, and not a preview's, add `x-colloid: {group: %s}` to the service.\n"+
+		"  To start empty, deploy with --force.",
 		st.Name(), strings.Join(unused, ", "), unused[0])
 }
 

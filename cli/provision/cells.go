@@ -417,6 +417,7 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 
 	if cell := entry.Cell; cell != "" && !c.hasDeparted(entry) {
 		c.app.Data("forget cell %s of %s", cell, entry.Destination)
+		volumes.WarnOfLostData(c.app, c.seed.status, cell)
 		volumes.NoteDeparture(c.app, c.seed.status, cell)
 		c.seed.membership.Cells = slices.DeleteFunc(c.seed.membership.Cells, func(other api.CellInfo) bool { return other.ID == cell })
 		c.prepare = func() error { return c.seed.forget(ctx, cell) }

@@ -294,7 +294,11 @@ func (c *change) reportMissed() error {
 	}
 
 	lines := append(c.missed, "  When that is corrected, run `colloid cluster apply`.")
-	if !c.toleratesMissed {
+	keepsLines := c.roster.removesLines && len(c.planned()) < len(c.file.Hosts)
+	if keepsLines {
+		lines = append(lines, "  Until then, the removed key can still run commands and read secrets on a host that was not reached.")
+	}
+	if !c.toleratesMissed || keepsLines {
 		return &exit.Error{Code: exit.Failed, Lines: lines}
 	}
 

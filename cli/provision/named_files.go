@@ -62,6 +62,31 @@ func (h *plannedHost) checkNamedFiles(ctx context.Context, files []*file) error 
 	return nil
 }
 
+// warnOfMissingBackups warns if the cluster's backups go to a directory in which a joining host does not find them. Unlike a key,
+// the directory cannot be prepared completely before the package has created its owner.
+//
+// statements are those of the cluster file. Their references stay unexpanded, because the host may not be confirmed yet.
+func (h *plannedHost) warnOfMissingBackups(ctx context.Context, statements []string) error {
+	for _, text := range statements {
+		s, err := clusterfile.ParseStatement(text)
+		if err != nil || s.Name != "destination" || len(s.Arguments) != 1 || !strings.HasPrefix(s.Arguments[0].Text, "/") {
+			continue
+		}
+
+		directory := s.Arguments[0].Text
+		found, err := h.run(ctx, nil, `[ ! -e "$1/config" ] || echo found`, directory) // every restic repository has this file
+		if err != nil {
+			return h.failure("look for the backups", err)
+		}
+		if strings.TrimSpace(found) != "found" {
+			h.app.Talk("warning: the cluster's backups go to the directory %[2]s, but %[1]s has no backups there\n"+
+				"  Backups and restores would fail for the volumes that move to %[1]s.\n"+
+				"  Mount one network share at that path on all hosts, or change the destination to S3 or SFTP.", h.destination, directory)
+		}
+	}
+	return nil
+}
+
 // shareScript lets the group $1 read those of the other arguments that only root can read.
 const shareScript = `
 group=$1

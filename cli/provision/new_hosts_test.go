@@ -105,3 +105,25 @@ policy edged { certificate /${SECOND} /${THIRD} }`)
 		}
 	}
 }
+
+func TestAJoiningHostIsCheckedForTheBackupDirectory(t *testing.T) {
+	for destination, warns := range map[string]bool{"/var/backups/colloid": true, "sftp:backup@nas:/colloid": false} {
+		f, err := clusterfile.Parse("proposed", `cluster 5d0c2b7e91a4f368
+host root@host1 { cell 3f9a6c01d2b47e58 }
+host root@host2
+policy backup { destination `+destination+` }`)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		var said strings.Builder
+		h, _ := recordingHost(t, f.Hosts[1].Destination)
+		h.app.Errors = &said
+		if err := h.warnOfMissingBackups(t.Context(), f.Statements(f.Hosts[1], "backup")); err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(said.String(), "root@host2 has no backups there") != warns {
+			t.Errorf("%s: got %q", destination, said.String())
+		}
+	}
+}

@@ -22,10 +22,14 @@ import (
 type rosterChange struct {
 	removed []string
 	added   []trust.Operator // or changed
+	current []trust.Operator // the roster, if it could be read
 
-	requested  string // the operator whom the command adds or changes
-	rootFile   string // --root-key
-	isRecovery bool   // the command signs a whole new roster
+	removesLines bool // see planLostKeys
+
+	requested  string         // the operator whom the command adds or changes
+	dismissed  trust.Operator // the one whom it removes; the key is zero unless the roster had that name
+	rootFile   string         // --root-key
+	isRecovery bool           // the command signs a whole new roster
 }
 
 func (r *rosterChange) differences() []string {
@@ -66,6 +70,48 @@ func currentRoster(s *client.Session, root trust.Key) ([]trust.Operator, error) 
 	return slices.DeleteFunc(verified.Operators(), func(o trust.Operator) bool { return o.Role == trust.RoleControl }), nil
 }
 
+// planLostKeys removes the operator lines of host policy whose keys lose their place among the operators. Such a line lets a key
+// run commands and read secrets, whatever the roster says.
+func (c *change) planLostKeys() error {
+	var lost []string
+	for _, o := range slices.Concat(c.applied.Roster(), c.roster.current, []trust.Operator{c.roster.dismissed}) {
+		if !o.Key.IsZero() && c.file.Operator(o.Key) == nil {
+			lost = append(lost, o.Key.String())
+		}
+	}
+
+	if len(lost) == 0 && c.roster.dismissed.Name == "" {
+		return nil
+	}
+
+	edit := &policyEdit{policy: "runnerd", removes: func(s statement) bool {
+		if !s.startsWith("operator") || len(s.words) < 3 {
+			return false
+		}
+
+		isLost := s.words[1] == c.roster.dismissed.Name || slices.Contains(lost, strings.ToLower(s.words[2]))
+		c.roster.removesLines = c.roster.removesLines || isLost
+		return isLost
+	}}
+	return edit.editClusterFile(c)
+}
+
+// hasOperatorLine reports whether the file or a host has an operator line with a name.
+func (c *change) hasOperatorLine(name string) bool {
+	for _, entry := range c.file.Hosts {
+		text := strings.Join(c.file.Statements(entry, "runnerd"), "\n")
+		if h := c.hosts[entry]; h != nil && h.err == nil {
+			text += "\n" + h.policyFile("runnerd").text
+		}
+
+		statements, _ := parseStatements("", text) // planning reports an invalid policy
+		if slices.ContainsFunc(statements, func(s statement) bool { return s.startsWith("operator", name) }) {
+			return true
+		}
+	}
+	return false
+}
+
 func (c *change) planRoster() error {
 	if c.roster.isRecovery || !c.hasMembers() {
 		return nil
@@ -83,6 +129,7 @@ func (c *change) planRoster() error {
 		return c.planWithoutRoster(err)
 	}
 
+	c.roster.current = current
 	for _, o := range c.file.Roster() {
 		if !hasOperator(current, o) {
 			c.planOperator(o, hasName(current, o.Name))
@@ -247,14 +294,15 @@ func readSSHKey(a *client.App, path string) (string, error) {
 // Remove implements security.Team. The roster changes first, because that must not wait for a current file or for a
 // host that is down, and it disables the SSH key too.
 func (t Team) Remove(ctx context.Context, name, rootFile string) error {
-	wasListed, err := t.removeFromRoster(name, rootFile)
+	key, err := t.removeFromRoster(name, rootFile)
 	if err != nil {
 		return err
 	}
 
+	wasListed := !key.IsZero()
 	c, err := openChange(ctx, t.App, options{toleratesMissed: true})
 	if err != nil {
-		return err
+		return exit.WithLine(err, "  "+security.OperatorLineRemains(name))
 	}
 
 	// Other edits of the file would be applied too, and the operator has not agreed to those yet.
@@ -265,19 +313,30 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 
 	c.file.RemoveOperator(name)
 	_, wasInFile := c.file.Removed[name]
-	if !wasListed && !wasInFile && !hasName(c.applied.Roster(), name) {
+	if !wasListed && !wasInFile && !hasName(c.applied.Roster(), name) && !c.hasOperatorLine(name) {
 		return exit.Errorf(exit.Failed, "operator %.80q not found\n  List the operators with `colloid trust show`.", name)
 	}
 
 	c.roster.rootFile = rootFile
-	return c.apply(ctx)
+	c.roster.dismissed = trust.Operator{Name: name, Key: key}
+	if err := c.apply(ctx); err != nil {
+		return exit.WithLine(err, "  "+security.OperatorLineRemains(name))
+	}
+	return nil
 }
 
-func (t Team) removeFromRoster(name, rootFile string) (wasListed bool, err error) {
+// removeFromRoster returns the key that it has removed, which is zero if the roster lacks the name.
+func (t Team) removeFromRoster(name, rootFile string) (key trust.Key, err error) {
 	err = t.App.With(func(s *client.Session) error {
 		g, err := s.Verify(trust.SubjectRoster)
-		if err != nil || !hasName(slices.Concat(g.Operators(), g.Disabled()), name) {
+		if err != nil {
 			return err
+		}
+
+		listed := slices.Concat(g.Operators(), g.Disabled())
+		at := slices.IndexFunc(listed, func(o trust.Operator) bool { return o.Name == name })
+		if at < 0 {
+			return nil
 		}
 
 		root, err := security.RootKey(t.App, g.Root, rootFile)
@@ -285,14 +344,14 @@ func (t Team) removeFromRoster(name, rootFile string) (wasListed bool, err error
 			return err
 		}
 
-		wasListed = true
+		key = listed[at].Key
 		return security.EditOperators(s, root, []string{name}, nil)
 	})
 
-	if wasListed && err == nil {
+	if !key.IsZero() && err == nil {
 		t.App.Talk("%s is no longer an operator. If they can log in to the hosts as any user other than %s, remove that login too.", name, clusterfile.RelayUser)
 	}
-	return wasListed, err
+	return key, err
 }
 
 var notInName = regexp.MustCompile(`[^a-z0-9]+`)

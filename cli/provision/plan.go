@@ -32,6 +32,9 @@ func (c *change) plan(ctx context.Context) error {
 	if err := c.planRoster(); err != nil {
 		return err
 	}
+	if err := c.planLostKeys(); err != nil {
+		return err
+	}
 	if err := c.planRemovals(ctx); err != nil {
 		return err
 	}
@@ -131,6 +134,12 @@ func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 		h.exposed, err = c.exposure()
 		if err != nil {
 			return h.failure("list the ports that it would open", err)
+		}
+	}
+
+	if h.entry.Cell == "" && c.hasMembers() {
+		if err := h.warnOfMissingBackups(ctx, c.file.Statements(h.entry, "backup")); err != nil {
+			return err
 		}
 	}
 

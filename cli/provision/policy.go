@@ -193,6 +193,7 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 	edits := append([]*policyEdit{e}, e.parts...)
 	for _, edit := range edits {
 		e.explanations = append(e.explanations, edit.explain()...)
+		a.WarnOfWidePatterns(edit.workloadPatterns())
 	}
 
 	// Advice names this command wherever host policy lacks a statement, also on hosts that were set up by hand.
@@ -233,6 +234,16 @@ func (e *policyEdit) explain() (lines []string) {
 		}
 	}
 	return lines
+}
+
+// workloadPatterns returns the patterns of workloads to which the added statements give an operator access.
+func (e *policyEdit) workloadPatterns() (patterns []string) {
+	for _, s := range e.added {
+		if e.policy == "runnerd" && s.startsWith("operator") && len(s.words) > 3 {
+			patterns = append(patterns, s.words[3:]...)
+		}
+	}
+	return patterns
 }
 
 func hasText(statements []statement, text string) bool {

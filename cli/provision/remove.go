@@ -69,6 +69,9 @@ func (c *change) planRemovals(ctx context.Context) error {
 		c.removals, removed = append(c.removals, r), append(removed, cell.ID)
 		c.risks = append(c.risks, fmt.Sprintf("this removes %s from the cluster", cell.Hostname))
 		volumes.WarnOfTwoReplicas(c.app, c.seed.status, cell.ID)
+		if cell.State == api.MemberDead {
+			volumes.WarnOfLostData(c.app, c.seed.status, cell.ID)
+		}
 		volumes.NoteDeparture(c.app, c.seed.status, cell.ID)
 	}
 

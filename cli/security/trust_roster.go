@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/canonjson"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 )
 
@@ -389,7 +390,7 @@ In a cluster from "colloid init", the command finds the root key by itself and e
 operator can log in to every host as the user colloid-relay, which has no shell. A deploy key then sees only its projects.`,
 		Example: "  colloid trust add anna 5b1f... --role admin\n  colloid trust add ci 90d2... --prefix shop- --ssh-key ci.pub",
 		Args:    cobra.ExactArgs(2),
-		PreRunE: func(_ *cobra.Command, arguments []string) (err error) {
+		PreRunE: func(command *cobra.Command, arguments []string) (err error) {
 			o.Name = arguments[0]
 			o.Key, err = parsePublicKey(arguments[1])
 			if err != nil {
@@ -401,6 +402,14 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 					a.Talk("warning: %s may take all requests below %s that no other route matches; for previews, allow only 'preview-%s'",
 						o.Name, domain, host)
 				}
+			}
+
+			if !command.Flags().Changed("roster") { // that needs no daemon
+				var patterns []string
+				for _, prefix := range o.Prefixes {
+					patterns = append(patterns, prefix+"*")
+				}
+				a.WarnOfWidePatterns(patterns)
 			}
 
 			o.Ports, o.VIPs, err = parseGrants(ports, vips)
@@ -421,7 +430,7 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 
 	add.Flags().StringVar(&sshKeyFile, "ssh-key", "", "`FILE` with the operator's public SSH key")
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
-	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
+	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use; shop- also covers a project shop-billing")
 	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload or as PREFIX*.DOMAIN")
 	add.Flags().StringSliceVar(&o.Copies, "copy", nil, "`PROJECT` whose current data a deploy key may copy; the key may then also delete its own volumes")
 	add.Flags().Var(&o.MaxMemory, "max-memory", "maximum and default memory limit of a deploy key's workloads, such as 1gb")
@@ -431,11 +440,20 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 	return add
 }
 
+// OperatorLineRemains says what a key that the roster has lost can still do.
+func OperatorLineRemains(name string) string {
+	return "A key can run commands and read secrets for as long as a host's runnerd.policy has an operator line for it. Remove such a line with `" +
+		cmdline.Format("colloid cluster policy rm runnerd %s", "operator "+name) + "`."
+}
+
 func rosterCommands(a *client.App, team Team) []*cobra.Command {
 	remove := withRoster(a, &cobra.Command{
 		Use: "rm NAME", Short: "Remove an operator",
 		Long: `Disables the key at once. It then signs the current state again with your key, so nothing stops, and lists the changes
-that the removed key signed last. If the key was stolen, review them.`,
+that the removed key signed last. If the key was stolen, review them.
+
+With a cluster file, the command also removes the operator lines with that name or key from every host's runnerd.policy. It
+fails if it cannot reach a host that has such a line.`,
 		Example: "  colloid trust rm ci", Args: cobra.ExactArgs(1),
 		Annotations: client.Properties{
 			Effect: &client.Object{Kind: client.KindOperator, Result: "deleted"},
@@ -444,6 +462,8 @@ that the removed key signed last. If the key was stolen, review them.`,
 		if !e.remove(arguments[0]) {
 			return exit.Errorf(exit.Failed, "operator %.80q not found\n  List the operators with `colloid trust show`.", arguments[0])
 		}
+
+		a.TalkOnce("warning: without a cluster file, this command does not change host policy\n  %s", OperatorLineRemains(arguments[0]))
 		return nil
 	})
 	forTeam(team, remove, func(ctx context.Context, rootFile string, arguments []string) error {

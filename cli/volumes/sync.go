@@ -189,6 +189,49 @@ func NoteDeparture(a *client.App, status *api.Status, cell string) {
 	}
 }
 
+// WarnOfLostData warns if a dead cell may have the only current data of some volumes, and reports whether it may.
+func WarnOfLostData(a *client.App, status *api.Status, cell string) bool {
+	var names []string
+	for _, v := range status.Volumes {
+		if mayHaveOnlyCopy(&v, cell) {
+			names = append(names, v.Name)
+		}
+	}
+	if len(names) == 0 {
+		return false
+	}
+
+	a.Talk("warning: %s may have the only current data of these volumes: %s\n"+
+		"  To keep that data, bring the host back instead.", client.HostOf(status, cell), strings.Join(names, ", "))
+	return true
+}
+
+// mayHaveOnlyCopy reports whether the other reachable replicas of a volume may lack writes that a cell has. A snapshot volume
+// loses some writes in every failover, so any other copy of it will do.
+func mayHaveOnlyCopy(v *api.VolumeStatus, cell string) bool {
+	var hasCopy, hasCastingVote bool
+	var voters, sound int
+	for _, r := range v.Replicas {
+		counts := r.Voter || (v.Replication != api.ReplicationSync && r.HasData)
+		if !counts {
+			continue
+		}
+
+		voters++
+		if r.Cell == cell {
+			hasCopy = true
+		} else if r.Reachable && !r.Offline && !r.Stale && !r.Damaged {
+			sound++
+			hasCastingVote = hasCastingVote || r.CastingVote
+		}
+	}
+
+	if v.Replication != api.ReplicationSync {
+		return hasCopy && sound == 0
+	}
+	return hasCopy && 2*sound <= voters && !hasCastingVote
+}
+
 // WarnOfTwoReplicas warns if the removal of a cell leaves volumes with two replicas for good, and reports whether it does.
 func WarnOfTwoReplicas(a *client.App, status *api.Status, cell string) bool {
 	remaining := slices.DeleteFunc(slices.Clone(status.SyncCells), func(id string) bool { return id == cell })

@@ -90,6 +90,7 @@ func nameTaken(kind string, r compose.Resource, project string) string {
 type projectVolumes struct {
 	groups   map[string]string // by the name of the volume; a new volume has none
 	unread   []string          // see plan.Desired.UnreadGroups
+	warnings []string
 	problems []string
 }
 
@@ -124,9 +125,15 @@ func (b boundary) findVolumes(all []compose.Resource, status *api.Status, member
 			claims[group] = append(claims[group], group) // a group is named after one of its volumes
 		}
 
+		// Any deploy key may have written the other groups, also one that the roster no longer lists.
 		kept, isDoubtful := b.search(group, unmounted, all, members)
 		for _, name := range kept {
-			claims[name] = append(claims[name], group)
+			if b.mayOwn(group, all) {
+				claims[name] = append(claims[name], group)
+			} else {
+				found.warnings = append(found.warnings, fmt.Sprintf("warning: the volume %s does not get the files with that name in the "+
+					"unused group %s, because nothing shows that the group belongs to %s", name, group, b.project))
+			}
 		}
 		if isDoubtful {
 			found.unread = append(found.unread, group)
@@ -189,11 +196,19 @@ func (b boundary) availableGroups(status *api.Status) (groups []string) {
 	return slices.Compact(groups)
 }
 
-// search returns the unmounted volumes that an available group has kept for the project. isDoubtful reports whether the group
+func (b boundary) uses(group string) bool {
+	return slices.ContainsFunc(b.own, func(r record) bool { return r.group == group })
+}
+
+// mayOwn reports whether the project uses a group, or could have given the group its name.
+func (b boundary) mayOwn(group string, all []compose.Resource) bool {
+	return b.uses(group) || hasName(all, group) || strings.HasPrefix(group, b.project+"-")
+}
+
+// search returns the unmounted volumes that an available group has kept. isDoubtful reports whether the group
 // may have further ones, about which the operator has to decide.
 func (b boundary) search(group string, unmounted, all []compose.Resource, members func(string) ([]string, error)) (kept []string, isDoubtful bool) {
-	isUsed := slices.ContainsFunc(b.own, func(r record) bool { return r.group == group })
-	isOwn := isUsed || hasName(all, group) || strings.HasPrefix(group, b.project+"-")
+	isUsed, isOwn := b.uses(group), b.mayOwn(group, all)
 
 	// A volume with `name:` can have given the project's group any name.
 	wanted := slices.DeleteFunc(slices.Clone(unmounted), func(v compose.Resource) bool {
@@ -211,7 +226,7 @@ func (b boundary) search(group string, unmounted, all []compose.Resource, member
 	for _, name := range names {
 		switch {
 		case !hasName(wanted, name):
-		case isUsed, isOwn && len(b.mayHavePlanted(group, name)) == 0:
+		case isUsed, !isOwn, len(b.mayHavePlanted(group, name)) == 0:
 			kept = append(kept, name)
 		default:
 			isDoubtful = true

@@ -18,7 +18,7 @@ func TestUnusedGroupsSupplyOnlyTheProjectsOwnVolumes(t *testing.T) {
 		{"preview-1 shop-pr-1", "shop-pr-2 blog", "new"},
 		{"preview-1 shop-pr-1 shop-data", "", "shop-data"},
 		{"shop-cache shop-data", "", "refused"},
-		{"removed-key", "", "refused"},
+		{"removed-key", "", "new"},
 		{"", "shop-cache", "refused"},
 	} {
 		status := new(api.Status)

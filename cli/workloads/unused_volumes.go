@@ -52,6 +52,26 @@ func (b boundary) checkAdoption(s *client.Session, project client.LocalProject, 
 	return nil
 }
 
+// isProvenGroup reports whether more than its prefix speaks for a group. The group shop-pr-1-data may be that of a preview, whose key
+// has since been removed.
+func (b boundary) isProvenGroup(s *client.Session, group string, all []compose.Resource) (bool, error) {
+	isShared := slices.ContainsFunc(b.others, func(r record) bool { return r.group == group })
+	if b.uses(group) || isShared || hasName(all, group) {
+		return true, nil
+	}
+
+	releases, err := s.Releases(b.project)
+	hasGroup := func(release api.Release) bool {
+		for _, spec := range deploy.SpecsOf(release) {
+			if spec.Group == group {
+				return true
+			}
+		}
+		return false
+	}
+	return slices.ContainsFunc(releases, hasGroup), err
+}
+
 // rivals returns the other projects from which Compose could derive a name.
 func (b boundary) rivals(name string) (projects []string) {
 	for i, c := range name {

@@ -23,7 +23,7 @@ func RestoreRemedy(project string) string {
 // its target, because without one it would go further back after any other rollback.
 func RollbackAdvice(project string, release uint32) string {
 	if release == 0 {
-		return "choose a release from `" + Format("colloid releases %s", project) + "` and run `" +
+		return "if an earlier release was good, choose it from `" + Format("colloid releases %s", project) + "` and run `" +
 			Format("colloid rollback %s RELEASE", project) + "`"
 	}
 	return "run `" + Format("colloid rollback %s %d", project, release) + "`"

@@ -102,6 +102,8 @@ type Cluster struct {
 	AfterRelease func()            // runs when a release has been recorded
 	OnCatchUp    func()            // brings the changes of other cells
 	Volumed      func(host string, q *volumepb.Request) []*volumepb.Summary
+	// TakesSnapshots lets a request for a new snapshot succeed, as it does with a Terminal.
+	TakesSnapshots bool
 
 	// Faults.
 	Down            []string // hosts that refuse logins

@@ -80,7 +80,7 @@ func (c *Cluster) streamReply(host string, open api.StreamOpen, request *volumep
 		}
 
 		answer := &volumepb.Reply{Done: true, Snapshots: snapshots}
-		if c.Terminal != nil && len(snapshots) > 0 {
+		if (c.Terminal != nil || c.TakesSnapshots) && len(snapshots) > 0 {
 			answer.Result = snapshots[0]
 		}
 		_ = volumepb.NewConn(&data).Send(answer)

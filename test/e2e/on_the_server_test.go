@@ -74,3 +74,37 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(server, "colloid delete -p shop; colloid volumes export shop-data-0 - | tar -xO shop-data/index.html", "current")
 	says(server, `dpkg --purge colloid >said; grep -m1 'export.*shop-data-0' said | sh; debugfs -R 'cat shop-data/index.html' shop-data-0.img`, "current")
 }
+
+func TestARemovedCronKeyRunsNoCommand(t *testing.T) {
+	testenv.Full(t)
+	needHosts(t)
+	t.Parallel()
+	f := startHosts(t, 1)
+	server := f.host(1)
+	says := func(script, want string) {
+		t.Helper()
+		if said := f.on(server, "exec 2>&1; cd shop; "+script); !strings.Contains(said, want) {
+			t.Errorf("%s does not say %q:\n%s", script, want, said)
+		}
+	}
+
+	f.write("compose.yaml", "services: {web: {image: localhost/box:1, stop_signal: SIGKILL, command: sleep 1000}}")
+	f.check(tarball.WriteToFile(f.path("box.tar"), name.MustParseReference("localhost/box:1"), debimage.Image(t, v1.Config{})))
+	f.shell("tar -chf - v1 box.tar compose.yaml | ssh root@host1 'mkdir shop; tar -C shop -xf -'")
+	says("sh v1/install.sh v1; colloid init localhost; colloid images load box.tar; colloid up -d; colloid -p shop-billing up -d", "")
+
+	const asCron = "COLLOID_OPERATOR_KEY=$PWD/cron.key colloid "
+	const key = `$(` + asCron + `trust operator show | grep -oE '[0-9a-f]{64}' | head -n 1)`
+	const grant = `colloid cluster policy add runnerd "operator cron ` + key + ` shop-*"`
+	says(asCron+"trust operator keygen", "")
+	for _, alsoInRoster := range []bool{false, true} {
+		says(grant, "also workloads of shop-billing")
+		if alsoInRoster {
+			says("colloid trust add cron "+key+" --prefix shop-", "also workloads of shop-billing")
+		}
+		f.awaitOn(server, "cd shop; "+asCron+"exec web true")
+
+		says("colloid trust rm cron", "- operator cron")
+		says("! "+asCron+"exec web true", "")
+	}
+}

@@ -431,7 +431,7 @@ func recoverOnRestoredHosts(t *testing.T, haveMoved bool) {
 	f.run(f.Cells[0], 0, "volume", "promote", "db", "--yes")
 	f.served(f.Running(), "ok", "degraded")
 	for _, id := range former {
-		f.run(f.Cells[0], 0, "cells", "forget", id)
+		f.run(f.Cells[0], 0, "cells", "forget", "--yes", id)
 	}
 
 	f.served(f.Running(), "ok")

@@ -64,3 +64,34 @@ func TestForgettingAVoterSaysWhatWillStop(t *testing.T) {
 		t.Errorf("exit %d: %s", r.Exit, r.Errors)
 	}
 }
+
+func TestForgetAsksBeforeItGivesUpTheOnlyCurrentData(t *testing.T) {
+	dead := api.VolumeReplica{Cell: "00000000000000b2", Member: true, Voter: true, HasData: true}
+	spare := api.VolumeReplica{Cell: clitest.LocalCell, Member: true, Voter: true, HasData: true, Reachable: true}
+	owner := spare
+	owner.Current, owner.CastingVote = true, true
+
+	for name, c := range map[string]struct {
+		replication string
+		replicas    []api.VolumeReplica
+		asks        bool
+	}{
+		"the only replica":         {api.ReplicationSync, []api.VolumeReplica{dead}, true},
+		"the owner of two":         {api.ReplicationSync, []api.VolumeReplica{dead, spare}, true},
+		"the spare of two":         {api.ReplicationSync, []api.VolumeReplica{dead, owner}, false},
+		"the only snapshot":        {"", []api.VolumeReplica{dead}, true},
+		"a snapshot that has left": {"", []api.VolumeReplica{dead, spare}, false},
+	} {
+		d := clitest.New(t)
+		d.Status = d.SampleStatus()
+		d.Status.Volumes = []api.VolumeStatus{{Name: "db-0", Replication: c.replication, Replicas: c.replicas}}
+
+		r := d.Run("", "cells", "forget", "two")
+		if strings.Contains(r.Errors, "only current data of these volumes: db-0") != c.asks || (r.Exit != 0) != c.asks {
+			t.Errorf("%s: exit %d: %s", name, r.Exit, r.Errors)
+		}
+		if r := d.Run("", "cells", "forget", "two", "--yes"); r.Exit != 0 {
+			t.Errorf("%s: with --yes, exit %d: %s", name, r.Exit, r.Errors)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/test/clitest"
 )
 
@@ -104,6 +105,30 @@ func TestRequestsForTenServices(t *testing.T) {
 		t.Logf("%s: %d requests", command, count)
 		if count > services*perService+perCommand {
 			t.Errorf("%s sends %d requests to the first host", command, count)
+		}
+	}
+}
+
+func TestAFailedReleaseIsNoWayBack(t *testing.T) {
+	stall := func(s *api.Status) {
+		for i := range s.Workloads {
+			s.Workloads[i].State, s.Workloads[i].Ready, s.Workloads[i].WasGood = api.WorkloadStalled, 0, false
+		}
+	}
+
+	for _, wasGood := range []bool{true, false} {
+		l := newLaptop(t)
+		l.TakesSnapshots = true
+		l.must(apply, db("env V 1"))
+		l.AfterRelease = func() { l.Adjust = stall }
+		if !wasGood {
+			l.Releases[0].Outcome = api.ReleaseUnproven
+			l.Adjust = stall
+		}
+
+		r := l.run(apply+" --wait", db("env V 2"))
+		if r.Exit != exit.NeedsOperator || strings.Contains(r.Errors, "colloid rollback shop 1") != wasGood {
+			t.Errorf("release 1 was good: %v, got %+v", wasGood, r)
 		}
 	}
 }
