@@ -210,6 +210,7 @@ install: build ## install binaries and shell completions under $(DESTDIR)$(PREFI
 .PHONY: packages
 packages: ## build the Linux packages (.deb, .rpm and tar.gz) in dist/; ARCHES=amd64 selects architectures
 	packaging/build $(VERSION) dist $(or $(ARCHES),amd64 arm64)
+	@problem=$$(packaging/check-go) || echo "warning: $$problem" >&2
 
 .PHONY: release
 release: ## build packages, clients, an SBOM and signed checksums in dist/; KEY signs them, and URL is where they will be published

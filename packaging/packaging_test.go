@@ -190,7 +190,7 @@ func TestReleaseChecksGoAndTheURL(t *testing.T) {
 }
 
 func TestScriptsParse(t *testing.T) {
-	for _, script := range []string{"build", "check", "notices", "release", "scripts/postinstall", "scripts/preremove", "scripts/postremove"} {
+	for _, script := range []string{"build", "check", "check-go", "notices", "release", "scripts/postinstall", "scripts/preremove", "scripts/postremove"} {
 		if output, err := exec.Command("sh", "-n", script).CombinedOutput(); err != nil {
 			t.Errorf("%s: %v: %s", script, err, output)
 		}
