@@ -53,9 +53,12 @@ func (s *Supervisor) releaseHost() {
 }
 
 // servesDependants reports whether a ready instance is required by another that still has a process on this host, directly or
-// indirectly. A worker needs its queue to hand its jobs back, so the queue stops last.
+// indirectly. A worker needs its queue to hand its jobs back, so the queue stops last. A finished job counts like a ready
+// instance, because it may be the only link between an application and its database.
 func (s *Supervisor) servesDependants(i *instance) bool {
-	if i.phase != phaseRunning || i.ready != readinessReady {
+	isReady := i.phase == phaseRunning && i.ready == readinessReady
+	isFinished := i.phase == phaseExited && i.spec != nil
+	if !isReady && !isFinished {
 		return false
 	}
 

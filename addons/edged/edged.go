@@ -39,6 +39,8 @@ const (
 	handover, stopGrace = 1500 * time.Millisecond, 3 * time.Second
 	// reloadGrace is for the requests of a listener that a policy change replaces.
 	reloadGrace = 10 * time.Minute
+	// staleAfter is how long meshd may be down before the edge distrusts its routes. An upgrade takes less.
+	staleAfter = 2 * time.Minute
 	// markerName exists in the state directory while the cluster may list this cell as an edge.
 	markerName = "registered"
 	// healthPath is answered by the edge itself, for any host.
@@ -60,6 +62,7 @@ type daemon struct {
 	access         chan proxy.Access
 	trustedProxies atomic.Pointer[trustedProxies]
 	unhealthy      atomic.Bool // the edge is stopping, drained, or lacks a listener or the volumes
+	isUseless      atomic.Bool // meshd is down, and the edge can serve no route
 
 	records records.Keeper
 	dns     edge.DNS      // from which zones was made
@@ -75,9 +78,21 @@ type daemon struct {
 	shared  bool         // meshd has this edge's secrets
 	lost    string
 
+	cell       string    // the ID of this one
+	synced     time.Time // when meshd last sent the routes
+	isRefusing bool      // the listeners are closed; see followWithoutMeshd
+
 	// held has the numbers of held requests by route. Every change is gossiped, so they are sampled once per heartbeat.
 	held    map[string]int
 	sampled time.Time
+}
+
+func newDaemon(options policyfile.Options) *daemon {
+	return &daemon{
+		proxy: proxy.New(), certs: certs.New(filepath.Join(options.Directory, "accounts")),
+		file: policyfile.Open(options, edge.Parse), servers: map[listening]*server.Server{},
+		access: make(chan proxy.Access, 4096), inherited: inheritSockets(), listeners: sockets{},
+	}
 }
 
 // Run serves until ctx is cancelled, or until the policy has no listeners and the cluster knows that.
@@ -85,12 +100,7 @@ type daemon struct {
 // It also returns after a signal on restart, but then leaves its listening sockets open and the edge in the cluster. The
 // caller must execute edged again, with the returned variable in its environment. Otherwise the result is "".
 func Run(ctx context.Context, socket string, options policyfile.Options, restart <-chan os.Signal) (variable string) {
-	d := &daemon{
-		proxy: proxy.New(), certs: certs.New(filepath.Join(options.Directory, "accounts")),
-		file: policyfile.Open(options, edge.Parse), servers: map[listening]*server.Server{},
-		access: make(chan proxy.Access, 4096), inherited: inheritSockets(), listeners: sockets{},
-	}
-
+	d := newDaemon(options)
 	marker := filepath.Join(options.Directory, markerName)
 	if _, err := os.Stat(marker); err != nil && d.idle() {
 		return ""
@@ -162,7 +172,25 @@ func (d *daemon) disconnected(err error) {
 		d.lost = err.Error()
 		slog.Warn("cannot follow meshd; keeping the current routes", "error", err)
 	}
+
+	d.followWithoutMeshd()
 	d.applyPolicy()
+}
+
+// followWithoutMeshd keeps visitors away from an edge whose services have moved without its knowledge. A browser tries the next
+// address in DNS after a refused connection, but not after an error page.
+func (d *daemon) followWithoutMeshd() {
+	isStale := d.started && time.Since(d.synced) >= staleAfter
+	if isStale {
+		d.proxy.DropUnreachable(d.cell, staleAfter)
+	}
+
+	d.isUseless.Store(d.proxy.ServesNoRoute())
+	mustRefuse := isStale && d.isUseless.Load()
+	if mustRefuse && !d.isRefusing {
+		slog.Warn("refusing connections", "reason", "meshd is down, and no route has an instance that answers")
+	}
+	d.isRefusing = mustRefuse
 }
 
 // applyPolicy reloads the policy, opens and closes listeners, and describes the result in d.edge.
@@ -185,7 +213,8 @@ func (d *daemon) applyPolicy() {
 	}
 
 	for l, s := range d.servers {
-		if !slices.Contains(desired, l) && !d.idle() { // Run waits for the last ones
+		isRemoved := !slices.Contains(desired, l) && !d.idle() // Run waits for the last ones
+		if isRemoved || d.isRefusing {
 			s.Stop(reloadGrace)
 			delete(d.servers, l)
 			delete(d.listeners, l.Address)
@@ -224,7 +253,7 @@ func (d *daemon) updateTrust() {
 }
 
 func (d *daemon) listen(l listening) error {
-	if d.servers[l] != nil || !d.started {
+	if d.servers[l] != nil || !d.started || d.isRefusing {
 		return nil
 	}
 
@@ -280,11 +309,13 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 		})
 	}
 
+	d.cell, d.synced = config.Cell, time.Now()
 	d.routes, d.tunnels = config.Routes, config.Tunnels
 	d.proxy.Containers.Store(&clusternet.Range{IPv4: config.RangeIPv4, IPv6: config.RangeIPv6})
 	d.proxy.HostNetworks.Store(&config.HostNetworks)
 	d.updateTrust()
 	d.proxy.SetRoutes(config.Routes)
+	d.isUseless.Store(false)
 	d.followEdges(ctx, config)
 	needsMerge := d.certs.Configure(d.file.Policy(), config)
 
@@ -300,8 +331,9 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 
 	// The local certificates come before the first listener, because clients may already be waiting in its queue.
 	d.certs.Maintain(ctx)
-	if !d.started {
+	if !d.started || d.isRefusing {
 		d.started = true
+		d.isRefusing = false
 		d.applyPolicy()
 		d.inherited.close()
 	}
@@ -400,7 +432,7 @@ func (d *daemon) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serveHealth tells a load balancer whether to send new clients.
 func (d *daemon) serveHealth(w http.ResponseWriter) {
 	w.Header().Set("Cache-Control", "no-store")
-	if d.unhealthy.Load() {
+	if d.unhealthy.Load() || d.isUseless.Load() {
 		http.Error(w, "not taking new clients", http.StatusServiceUnavailable)
 		return
 	}

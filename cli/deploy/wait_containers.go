@@ -71,14 +71,14 @@ func (w *waiter) pollContainers(ctx context.Context, specs map[string]*workload.
 }
 
 // hasItsContainers reports whether each replica has started in the desired revision, and no other container is left. An earlier
-// container would otherwise receive the `exec` that follows an update.
+// container would otherwise receive the `exec` that follows an update. One that only finishes its requests does not.
 func hasItsContainers(w *api.WorkloadStatus, spec *workload.Spec) bool {
 	started := 0
 	for _, i := range w.Instances {
 		isReplica := spec.EveryCell || i.Slot < int(spec.Replicas)
 		isDesired := isReplica && i.Digest == w.Digest && i.State != api.InstanceStopping
 		switch {
-		case i.State == api.InstanceUnreachable:
+		case i.State == api.InstanceUnreachable || i.Finishing:
 		case isDesired && (!i.Started.IsZero() || i.State == api.InstanceReady || i.State == api.InstanceEnded):
 			started++
 		case i.ExitCode == nil:

@@ -189,7 +189,9 @@ func endpointSummary(route api.Route, report api.RouteReport, host func(string) 
 	}
 
 	text := fmt.Sprint(len(cells[api.EndpointRouting]), " routing")
-	others := []string{api.EndpointPending, api.EndpointDraining, api.EndpointWithdrawn, api.EndpointUnknown, api.EndpointEjected}
+	others := []string{
+		api.EndpointPending, api.EndpointFinishing, api.EndpointDraining, api.EndpointWithdrawn, api.EndpointUnknown, api.EndpointEjected,
+	}
 	for _, state := range others {
 		if n := len(cells[state]); n > 0 {
 			text += fmt.Sprint(", ", n, " ", state)

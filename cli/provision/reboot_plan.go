@@ -47,10 +47,12 @@ func (r *reboot) survey(ctx context.Context, names []string) error {
 		return cmp.Or(ctx.Err(), unchanged(problems...))
 	}
 
-	slices.SortFunc(r.queue, func(a, b *rebootHost) int {
-		return cmp.Or(a.turn()-b.turn(), strings.Compare(a.destination.Host, b.destination.Host))
-	})
+	slices.SortFunc(r.queue, compareTurns)
 	return nil
+}
+
+func compareTurns(a, b *rebootHost) int {
+	return cmp.Or(a.turn()-b.turn(), a.instances()-b.instances(), strings.Compare(a.destination.Host, b.destination.Host))
 }
 
 // turn puts the host first that an earlier run has left drained, and then those that it has finished.
@@ -62,6 +64,15 @@ func (h *rebootHost) turn() int {
 		return 1
 	}
 	return 2
+}
+
+// instances counts what a drain of the host would move. The busiest host goes last, so that its services move only once.
+func (h *rebootHost) instances() (count int) {
+	for _, w := range h.status.Workloads {
+		here, _ := countInstances(w, h.cell)
+		count += here
+	}
+	return count
 }
 
 func (r *reboot) selectHosts(names []string) (named []ssh.Destination, err error) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/cli/client/ssh"
 	"colloid.net/ipc/api"
 )
 
@@ -99,5 +100,20 @@ func TestARebootFindsTheWorkloadsForWhichNoRoomIsLeft(t *testing.T) {
 	}
 	if got := findCrowdedOut(status, "a", []string{"spread.last"}); got != nil {
 		t.Errorf("got %q, which stays anyway", got)
+	}
+}
+
+func TestTheBusiestHostIsRebootedLast(t *testing.T) {
+	status := &api.Status{Workloads: []api.WorkloadStatus{{Key: "stateful.db", Instances: []api.InstanceInfo{{Cell: "a"}}}}}
+	var hosts []*rebootHost
+	for _, cell := range []string{"a", "b", "c"} {
+		h := &plannedHost{machine: &machine{destination: ssh.Destination{Host: cell}}}
+		h.status = status
+		hosts = append(hosts, &rebootHost{plannedHost: h, cell: cell})
+	}
+
+	slices.SortFunc(hosts, compareTurns)
+	if order := hosts[0].cell + hosts[1].cell + hosts[2].cell; order != "bca" {
+		t.Errorf("the order is %s, so the database moves twice", order)
 	}
 }

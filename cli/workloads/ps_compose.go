@@ -51,6 +51,10 @@ func (f *psFlags) parseComposeFlags() error {
 }
 
 func (r instanceRow) dockerState() string {
+	if r.Finishing {
+		return dockerRemoving // a script expects one container after `up -d`
+	}
+
 	switch r.State {
 	case api.InstancePaused:
 		return dockerPaused

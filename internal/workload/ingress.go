@@ -30,6 +30,8 @@ const (
 	WithdrawalWaitUnsafe = 2 * time.Second
 	// WithdrawalMax limits the wait for the confirmation of the edges.
 	WithdrawalMax = 3 * time.Second
+	// RequestsWait is how long an instance that an update has replaced stays for its open requests, before all that.
+	RequestsWait = 30 * time.Second
 	// DependantsWait is how long an instance keeps serving before all that, while services that depend on it are stopping.
 	DependantsWait = 30 * time.Second
 )

@@ -122,6 +122,10 @@ var (
 		"A host may have lost part of the cluster's configuration, so the host starts and stops nothing.",
 		"Let the host reach another host. If no other host is left, run `colloid cells accept-loss`.")
 
+	AlarmStateOutdated = defineAlarm("state-outdated",
+		"A host has reached no other host since it started, so it may run old releases and removed projects.",
+		"Bring another host back. If the others are lost, check the projects, and remove those hosts.")
+
 	AlarmStateQuota = defineAlarm("state-quota",
 		"A host has written more keys to the cluster's state than its quota allows.",
 		"If you did not cause this, revoke the host. Otherwise raise `--keys-max` on every host.")

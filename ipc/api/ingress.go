@@ -32,6 +32,7 @@ const (
 	EndpointPending   = "pending"   // not ready, or not reached by a probe yet
 	EndpointRouting   = "routing"   // gets new requests
 	EndpointDraining  = "draining"  // about to stop
+	EndpointFinishing = "finishing" // draining, and has open requests other than WebSockets and event streams
 	EndpointWithdrawn = "withdrawn" // stopping, and the edge sends it nothing any more
 	EndpointEjected   = "ejected"   // unreachable, hung, or on a cell that seems to have failed
 )

@@ -220,6 +220,8 @@ type InstanceInfo struct {
 	PID      int           `json:"pid,omitempty"`       // local instances only
 	OOMKills int           `json:"oom_kills,omitempty"` // local instances only
 	Reason   string        `json:"reason,omitempty"`
+	// Finishing is set if an update has replaced the instance, which stays only until its open requests have ended.
+	Finishing bool `json:"finishing,omitempty"`
 	// BoundTo has an entry for each of Ports if any is published on one address only: that address, or "" for Address.
 	BoundTo []string `json:"bound_to,omitempty"`
 	// Fetch is set while its image or module is being fetched.

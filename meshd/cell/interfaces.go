@@ -99,6 +99,8 @@ type Config struct {
 	AddressChanged func(netip.Addr)
 	// Wall returns the time of day. If nil, the cell's own clock is used.
 	Wall func() time.Time
+	// LastAlive is about when the previous run ended, for status. It may be zero.
+	LastAlive time.Time
 
 	Random  *rand.Rand
 	Entropy func([]byte) // cryptographic randomness for nonces and handshakes

@@ -253,6 +253,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	}
 
 	c.lifecycle.BootAlarm(add)
+	c.outdatedAlarm(add)
 	c.exitAlarms(helpers, add)
 	if c.transport.NAT().Restricted() && len(c.transport.NAT().HomeRelays()) == 0 && c.members.Len() > 0 {
 		add(api.AlarmNetworkNoRelay.Warning("this host is behind a NAT or firewall, and no other host can relay its traffic",

@@ -1,7 +1,6 @@
 package workloads
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -16,9 +15,10 @@ import (
 // gaps watches the services of each project come and go. Package gap has the rules.
 type gaps struct {
 	*localCell
-	views    *views
-	queue    *queue
-	failedOn func(view *workloadView, cell wire.CellID, digest uint64) bool
+	views     *views
+	queue     *queue
+	ownership *ownership
+	failedOn  func(view *workloadView, cell wire.CellID, digest uint64) bool
 }
 
 // service is a cell's record of the presence of a workload.
@@ -273,16 +273,43 @@ func (v *views) required(routed *workloadView) []*workloadView {
 // stopping themselves. A worker needs its queue to hand its jobs back.
 func (g *gaps) servesDependants(view *workloadView, l *localInstance) bool {
 	isStoppingDependant := func(other *workloadView) bool {
-		return other.service.isStopping && slices.Contains(g.views.dependencies(other), view)
+		isStopping := other.service.isStopping || g.isAboutToMove(other)
+		return isStopping && slices.Contains(g.views.dependencies(other), view)
 	}
-
 	if view.isJob() || !slices.ContainsFunc(g.views.members(view), isStoppingDependant) {
-		l.awaitsDependants = 0
 		return false
 	}
 
-	l.awaitsDependants = cmp.Or(l.awaitsDependants, g.host.Now())
-	return !g.elapsed(view, l.awaitsDependants, workload.DependantsWait)
+	return l.postponed == 0 || !g.elapsed(view, l.postponed, workload.DependantsWait)
+}
+
+// isAboutToMove reports whether a move of its volumes will stop a running instance of a service. The volumes of a project
+// choose their destination together, but each begins its handover as soon as it is ready.
+func (g *gaps) isAboutToMove(view *workloadView) bool {
+	if view.isJob() {
+		return false
+	}
+
+	for cell, i := range view.instances() {
+		if to := g.ownership.movingTo(view, i.Slot); to != 0 && to != cell && i.IsRunning() && g.isReachable(cell) {
+			return true
+		}
+	}
+	return false
+}
+
+// notePostponed starts the time limit of the stops that the last decision has postponed, and ends that of all others.
+func (g *gaps) notePostponed(view *workloadView) {
+	for _, l := range view.local {
+		isThis := func(i schema.EndpointInstance) bool { return i.Slot == l.slot && i.Digest == l.digest }
+		switch {
+		case !slices.ContainsFunc(view.plan.Postponed, isThis):
+			l.postponed = 0
+		case l.postponed == 0:
+			l.postponed = g.host.Now()
+			g.wakeAt(view, l.postponed.Add(workload.DependantsWait))
+		}
+	}
 }
 
 // Project returns the services and unscheduled jobs of a workload's project, itself included, in key order. A workload

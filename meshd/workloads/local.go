@@ -51,8 +51,8 @@ type localInstance struct {
 	evicted  bool          // finished, and in the way of a start
 	asked    clock.Instant // when the outstanding command was last sent, or 0
 
-	resetsBackoff    bool          // runnerd has yet to be told; see endBackoffs
-	awaitsDependants clock.Instant // since when services that depend on it have been stopping, or 0
+	resetsBackoff bool          // runnerd has yet to be told; see endBackoffs
+	postponed     clock.Instant // since when its stop has waited for services that depend on it, or 0
 
 	state   schema.EndpointState // of its record
 	since   clock.Instant        // when that state began
@@ -110,7 +110,7 @@ type supervisor struct {
 	ownership *ownership
 	helper    Helper
 
-	stillRoute StillRoute // may be nil
+	edges Edges // may be nil
 
 	actions, actionsDelayed uint64
 }

@@ -73,6 +73,7 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 	}
 
 	rc.gaps.observe(view)
+	rc.gaps.notePostponed(view)
 	if rc.cells.mode.acts {
 		rc.supervisor.command(view)
 		rc.prefetches.prefetch(view)
@@ -356,6 +357,7 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 	if record.State == schema.EndpointDraining {
 		x.Announced = rc.elapsed(view, l.since, linger)
 	}
+	record.Finishing = x.Announced && rc.supervisor.finishesRequests(view, record, l)
 
 	if self := rc.cells.get(rc.self); view.spec != nil && view.spec.EveryCell && self.Emptying() {
 		x.Attends = self.runsOtherWorkloads()
@@ -390,7 +392,9 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 	isHandover := rc.ownership.dataCell(view, record.Slot) == rc.self && rc.ownership.movingTo(view, record.Slot) != 0
 	isUrgent := mode.stopsAll || view.predatesRestore(l.spec)
 	mayWait := !x.Fenced || (isHandover && !isUrgent)
-	x.Needed = rc.gaps.servesDependants(view, l) && mayWait
+
+	// In a shutdown, runnerd stops the instances in its own order.
+	x.Needed = mayWait && (rc.supervisor.runner.isShuttingDown || rc.gaps.servesDependants(view, l))
 }
 
 // describeReservation adds whether a local reservation must wait (Gated), and whether peers have had time to see it

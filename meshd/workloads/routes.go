@@ -44,15 +44,41 @@ func (l *localInstance) isWarmingUp() bool {
 	return l.exists() && l.actual.State == runstate.Starting && l.actual.PID != 0
 }
 
-const withdrawalPoll = 10 * time.Millisecond
+// The edges' reports queue no workload, so an instance that waits for them polls.
+const (
+	withdrawalPoll = 10 * time.Millisecond
+	requestsPoll   = 250 * time.Millisecond
+)
 
-// StillRoute reports whether an edge may still send requests to a local instance of the named workload, or
-// requests that may need the instance to the routes of project. That is "" if they do not matter.
-type StillRoute func(name, project string, slot uint16, digest uint64) bool
+// Edges tells what the edges have reported about a local instance of the named workload.
+type Edges interface {
+	// StillRoute reports whether an edge may still send requests to the instance, or requests that may need the instance to
+	// the routes of project. That is "" if they do not matter.
+	StillRoute(name, project string, slot uint16, digest uint64) bool
+	// HasRequests reports whether an edge may have open requests at the instance, which is draining.
+	HasRequests(name string, slot uint16, digest uint64) bool
+}
 
 // SetEdges connects the ingress.
-func (o *Orchestrator) SetEdges(stillRoute StillRoute) {
-	o.supervisor.stillRoute = stillRoute
+func (o *Orchestrator) SetEdges(edges Edges) { o.supervisor.edges = edges }
+
+// finishesRequests returns the value of schema.EndpointInstance.Finishing for a draining instance.
+func (sv *supervisor) finishesRequests(view *workloadView, record *schema.EndpointInstance, l *localInstance) bool {
+	if sv.edges == nil || !sv.edges.HasRequests(view.name, l.slot, l.digest) || sv.elapsed(view, l.since, workload.RequestsWait) {
+		return false
+	}
+
+	// A replica that finds no cell may be waiting for what this instance has reserved.
+	holds := &record.Holds
+	hasReserved := holds.CPUMillicores > 0 || holds.MemoryMiB > 0 || holds.DiskMiB > 0 || len(holds.Ports) > 0
+	for other := range sv.views.seeking {
+		if hasReserved && other.plan.Unplaced+other.plan.Blocked > 0 {
+			return false
+		}
+	}
+
+	sv.wakeAt(view, sv.host.Now().Add(requestsPoll))
+	return true
 }
 
 // awaitsClients reports whether the stop of an instance has to wait until its clients know of it.
@@ -77,7 +103,7 @@ func (sv *supervisor) awaitsClients(view *workloadView, l *localInstance) bool {
 	if !isServing || isOverdue {
 		return false
 	}
-	if sv.stillRoute == nil || !sv.stillRoute(view.name, project, l.slot, l.digest) {
+	if sv.edges == nil || !sv.edges.StillRoute(view.name, project, l.slot, l.digest) {
 		return false
 	}
 

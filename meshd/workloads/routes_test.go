@@ -21,6 +21,11 @@ func routedInstance(actual runstate.Actual) (*controllertest.Host, *supervisor, 
 	return host, &supervisor{localCell: &localCell{host: host, self: 1}}, view, l
 }
 
+type fakeEdges struct{ stillRoute bool }
+
+func (e fakeEdges) StillRoute(string, string, uint16, uint64) bool { return e.stillRoute }
+func (fakeEdges) HasRequests(string, uint16, uint64) bool          { return false }
+
 func TestAWrongRouteCannotKeepAProvenRevisionDown(t *testing.T) {
 	for isProven, want := range map[bool][]uint16{false: {3000}, true: nil} {
 		host, sv, view, l := routedInstance(runstate.Actual{State: runstate.Starting, PID: 7})
@@ -46,7 +51,7 @@ func TestAStopWaitsForTheEdgesAndNoLonger(t *testing.T) {
 		l.stopping, l.state = !actual.AwaitsWithdrawal, schema.EndpointStopping
 		stopsAfter := func(d time.Duration, isConfirmed bool) bool {
 			host.Instant = l.since.Add(d)
-			sv.stillRoute = func(string, string, uint16, uint64) bool { return !isConfirmed }
+			sv.edges = fakeEdges{stillRoute: !isConfirmed}
 			action, isDue := sv.actionFor(view, l)
 			return isDue && action.Kind == runstate.Stop
 		}

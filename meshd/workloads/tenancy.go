@@ -309,11 +309,20 @@ func (ty *tenancy) destinations(view *workloadView, slot uint16, owner wire.Cell
 		cells = ty.besideLead(view, ty.hostsFor(view.key, slot))
 	case cannotUpdate:
 		cells = ty.candidates(view, slot, desired)
+	case shutsDown:
+		cells = ty.besideLead(view, ty.remainingHosts(view, slot))
 	default:
 		cells = ty.optionalMoves(view, slot, owner, current)
 	}
 
 	return slices.DeleteFunc(cells, func(cell wire.CellID) bool { return cell == owner })
+}
+
+// remainingHosts returns the cells that could take over at once from an owner that shuts down, best first.
+func (ty *tenancy) remainingHosts(view *workloadView, slot uint16) []wire.CellID {
+	return slices.DeleteFunc(ty.hostsFor(view.key, slot), func(id wire.CellID) bool {
+		return ty.cells.get(id).Flags&schema.FlagShuttingDown != 0 || !ty.ownership.volumes.IsInSync(view.key, slot, id)
+	})
 }
 
 // optionalMoves returns the cells to which a replica's volumes should go although their owner could keep them.
@@ -343,6 +352,7 @@ const (
 	mayStay      departure = iota
 	cannotStay             // the owner is down or emptying, or can run neither revision
 	cannotUpdate           // it is the replica's turn for an update that needs another cell
+	shutsDown              // the owner has stopped their users, and may need much longer for other workloads
 )
 
 func (ty *tenancy) whyLeave(slot uint16, owner wire.CellID, current, desired []tenant) departure {
@@ -350,6 +360,8 @@ func (ty *tenancy) whyLeave(slot uint16, owner wire.CellID, current, desired []t
 	switch {
 	case !c.Live() || c.Emptying():
 		return cannotStay
+	case c.Flags&schema.FlagShuttingDown != 0 && mayLeaveShutdown(slot, owner, current):
+		return shutsDown
 	case ty.canHost(c, slot, desired):
 		return mayStay
 	case !ty.canHost(c, slot, current):
@@ -359,6 +371,23 @@ func (ty *tenancy) whyLeave(slot uint16, owner wire.CellID, current, desired []t
 	}
 
 	return mayStay
+}
+
+// mayLeaveShutdown reports whether the volumes of some tenants can move before the shutdown of their owner has ended. Otherwise
+// the owner hands them over as its last step.
+func mayLeaveShutdown(slot uint16, owner wire.CellID, tenants []tenant) bool {
+	for _, t := range tenants {
+		if isPinned(t.spec) || !t.spec.IsSync() {
+			return false
+		}
+
+		for cell, instance := range t.view.instancesOf(slot) {
+			if cell == owner && instance.Exists() && instance.State != schema.EndpointExited {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // movesForUpdate reports whether a replica leaves the owner of its volumes in order to get the desired revision.

@@ -143,7 +143,9 @@ func TestCellsReboot(t *testing.T) {
 volumes:
   data:
 `)
-	m.shell("colloid up -f pinned/compose.yaml --wait; colloid cells drain host3")
+
+	// The shop makes host2 the busiest, so the order is host3, host1 and host2.
+	m.shell("colloid cells drain host3; colloid cells drain host1; colloid cells uncordon host1; colloid up -f pinned/compose.yaml --wait")
 	m.awaitOnAll(`test "$(colloid volumes | grep -c ' sync  *ok ')" = 2`)
 	m.expect(1, "colloid cells reboot", "while root@host1 reboots, pinned-radio is down", "root@host3: drain, reboot, leave it drained")
 
@@ -159,12 +161,12 @@ volumes:
 	}
 
 	const boots = "journalctl -q --list-boots | wc -l"
-	m.on(m.host(2), "echo the mirror is down >/broken")
-	reboot(3, "root@host1 has rebooted", "the mirror is down", "root@host2 stays drained")
-	m.same("boots after the failure", m.onAll(boots), "2\n1\n1")
+	m.on(m.host(1), "echo the mirror is down >/broken")
+	reboot(3, "root@host3 has rebooted", "the mirror is down", "root@host1 stays drained")
+	m.same("boots after the failure", m.onAll(boots), "1\n1\n2")
 
-	m.on(m.host(2), "rm /broken")
-	reboot(0, "root@host1: already rebooted", `shop.example.com +\d+ +0 `, "colloid cluster rebalance")
+	m.on(m.host(1), "rm /broken")
+	reboot(0, "root@host3: already rebooted", `shop.example.com +\d+ +0 `, "colloid cluster rebalance")
 	m.same("boots", m.onAll(boots), "2\n2\n2")
 	m.same("runs of the command", m.onAll("cat /patched"), "x\nx\nx")
 	m.same("drained hosts", m.shell("colloid cells | grep drained | grep -o 'host[0-9]'"), "host3\n")

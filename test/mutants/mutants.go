@@ -688,7 +688,7 @@ var mutants = []mutant{
 	},
 	{
 		name:  "app-stop-cuts-a-response-off",
-		file:  "addons/edged/proxy/routes.go",
+		file:  "addons/edged/proxy/endpoint.go",
 		edits: []edit{{" || e.bodies.Load() > 0", ""}},
 		suite: suite{"addons/edged/proxy", "TestAStopIsConfirmedOnceTheOpenResponsesHaveEnded"},
 	},

@@ -91,3 +91,30 @@ func TestCellThatLeavesWhileBootingVouchesForNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestACellThatBootsAloneSaysThatItsStateMayBeOld(t *testing.T) {
+	t.Parallel()
+	w := form(t, Options{Seed: 1, Cells: 2})
+	run(t, w, 45*time.Second) // let the cells save snapshots
+	spare, owner := w.Node(0), w.Node(1)
+	expectAlarm := func(after time.Duration, want bool) {
+		t.Helper()
+		run(t, w, after)
+
+		var status api.Status
+		asEdge(t, spare, api.CodeStatus, 0, &status)
+		if status.HasAlarm(api.AlarmStateOutdated) != want {
+			t.Fatalf("want the alarm: %v, got %v", want, status.Alarms)
+		}
+	}
+
+	owner.PowerOff()
+	expectAlarm(time.Minute, false)
+	spare.PowerOff()
+	spare.Boot()
+	expectAlarm(time.Minute, true)
+	owner.Boot()
+	expectAlarm(30*time.Second, false)
+	owner.PowerOff()
+	expectAlarm(time.Minute, false)
+}

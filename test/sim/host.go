@@ -46,7 +46,12 @@ type host struct {
 	published  clusternetwork.Publication
 	connection int // counts connections between meshd and runnerd
 
+	// Signalled, if set, is called when a running instance gets its stop signal.
+	Signalled func(key string)
+
 	isReleasing bool // the machine is shutting down, so runnerd stops the instances by itself
+	// terminate is what a program does at its stop signal during a shutdown.
+	terminate func(*instance)
 }
 
 type instance struct {
@@ -65,7 +70,8 @@ type instance struct {
 	node *Node
 	conduct
 
-	routePorts []uint16 // on which it must listen to become ready
+	routePorts       []uint16 // on which it must listen to become ready
+	awaitsWithdrawal bool     // see runstate.Actual
 }
 
 func newHost(n *Node) *host {
@@ -142,7 +148,7 @@ func (h *host) actual(i *instance) runstate.Actual {
 	}
 
 	return runstate.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
-		Reason: reason, AwaitsWithdrawal: h.isReleasing && i.state == runstate.Stopping,
+		Reason: reason, AwaitsWithdrawal: i.awaitsWithdrawal,
 		Address: h.node.bpfd.address(i), OOMKills: i.oomKills,
 		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
 }
@@ -170,7 +176,8 @@ func (h *host) Do(action runstate.Action) bool {
 
 	h.node.world.After(time.Millisecond, func() {
 		h.queued--
-		if h.run != run || h.away || h.isReleasing {
+		isIgnored := h.isReleasing && (action.Kind != runstate.Stop || h.node.blockd.isStopping)
+		if h.run != run || h.away || isIgnored {
 			return
 		}
 
@@ -244,17 +251,37 @@ func (h *host) stop(action runstate.Action) {
 		h.report(&instance{id: action.ID, state: runstate.Gone}) // like runnerd, which cannot know the key
 		return
 	}
+	if i.awaitsWithdrawal {
+		h.signal(i)
+		return
+	}
 	if i.state == runstate.Stopping {
 		h.report(i)
 		return
 	}
+	if h.isReleasing {
+		h.release(i)
+		return
+	}
 
 	h.Stops++
-	h.node.world.Tracef("n%d stops %s", h.node.Index, action.Key)
+	h.noteSignal(i)
+	h.stopWithin(i, action.Grace)
+}
+
+func (h *host) noteSignal(i *instance) {
+	h.node.world.Tracef("n%d stops %s", h.node.Index, i.key)
+	if h.Signalled != nil && i.holds() {
+		h.Signalled(i.key)
+	}
+}
+
+// stopWithin lets an instance exit. Only a program that lingers uses its grace period.
+func (h *host) stopWithin(i *instance, grace time.Duration) {
 	if i.runs != nil && strings.HasPrefix(bare(i.runs.Image), imageLingers) && i.hasProcess() {
 		i.state = runstate.Stopping
 		h.report(i)
-		h.later(i, action.Grace, runstate.Stopping, func() { h.gone(i) })
+		h.later(i, grace, runstate.Stopping, func() { h.gone(i) })
 		return
 	}
 
@@ -264,6 +291,7 @@ func (h *host) stop(action runstate.Action) {
 func (h *host) gone(i *instance) {
 	delete(h.instances, i.id)
 	i.state = runstate.Gone
+	i.awaitsWithdrawal = false
 	h.report(i)
 }
 
@@ -309,6 +337,11 @@ func (n *Node) Running() []string {
 	}
 	slices.Sort(keys)
 	return keys
+}
+
+// HasProcess reports whether an instance of a workload serves on the node, or has yet to exit after its stop signal.
+func (n *Node) HasProcess(key string) bool {
+	return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == key && i.holds() })
 }
 
 // EndpointKey returns the key of the node's first instance of a workload, or that of replica 0 if it has none.

@@ -201,7 +201,7 @@ func TestSilentBootIsAnAlarm(t *testing.T) {
 	}
 
 	run(t, w, 20*time.Second)
-	if n.alarms()["warning"] != 1 {
+	if n.alarms()["warning"] == 0 {
 		t.Fatalf("alarms %v: %s", n.alarms(), w.describe())
 	}
 

@@ -1,9 +1,12 @@
 package sim
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/volumed/blockd/replica"
 )
@@ -72,12 +75,10 @@ func (b *blockd) blockedInstances() (blocked []*instance) {
 	return blocked
 }
 
-// ShutDown begins a clean shutdown, in which each instance uses its stop grace period. The machine then loses power.
+// ShutDown begins a clean shutdown, after which the machine loses power.
 func (n *Node) ShutDown() {
 	n.shutDown(func(i *instance) {
-		i.state = runstate.Stopping
-		n.host.report(i)
-		n.host.later(i, time.Duration(i.runs.StopGraceSeconds)*time.Second, runstate.Stopping, func() { n.host.gone(i) })
+		n.host.stopWithin(i, cmp.Or(time.Duration(i.runs.StopGraceSeconds)*time.Second, runstate.GraceDefault))
 	})
 }
 
@@ -85,18 +86,75 @@ func (n *Node) ShutDown() {
 func (n *Node) IsShuttingDown() bool { return n.host.isReleasing }
 
 // shutDown stops the machine in systemd's order: the instances, then the mounts and blockd, and then meshd.
-func (n *Node) shutDown(stop func(*instance)) {
-	n.world.Tracef("n%d shuts down", n.Index)
-	n.host.isReleasing = true
-	for _, i := range n.host.sorted() {
-		stop(i)
+func (n *Node) shutDown(terminate func(*instance)) {
+	h := n.host
+	if h.isReleasing {
+		return
 	}
 
-	isEmpty := func() bool { return len(n.host.instances) == 0 }
-	n.when(isEmpty, func() {
-		n.host.disconnect()
+	n.world.Tracef("n%d shuts down", n.Index)
+	h.isReleasing = true
+	h.terminate = terminate
+
+	began := n.world.now
+	releaseNext := func() (isEmpty bool) {
+		for _, i := range h.sorted() {
+			mustWait := n.world.now-began < workload.DependantsWait && h.servesDependants(i)
+			if i.state != runstate.Stopping && !mustWait {
+				h.release(i)
+			}
+		}
+		return len(h.instances) == 0
+	}
+
+	releaseNext()
+	n.when(releaseNext, func() {
+		h.disconnect()
 		n.blockd.linger()
 	})
+}
+
+// servesDependants is runnerd's rule for the order of stops.
+func (h *host) servesDependants(i *instance) bool {
+	if i.state != runstate.Ready && i.state != runstate.Exited {
+		return false
+	}
+
+	needed := []*instance{i}
+	for n := 0; n < len(needed); n++ {
+		isRequired := func(d workload.Dependency) bool { return d.Name == schema.WorkloadName(needed[n].key) && !d.Optional }
+		for _, other := range h.sorted() {
+			isDependant := other.runs.Project == i.runs.Project && slices.ContainsFunc(other.runs.DependsOn, isRequired)
+			if isDependant && !slices.Contains(needed, other) {
+				needed = append(needed, other)
+			}
+		}
+	}
+
+	return slices.ContainsFunc(needed[1:], (*instance).holds)
+}
+
+// release stops an instance in a shutdown. One that serves gets its signal only when meshd has withdrawn it.
+func (h *host) release(i *instance) {
+	if i.state != runstate.Ready || h.away || !h.node.Up() {
+		h.signal(i)
+		return
+	}
+
+	i.state = runstate.Stopping
+	i.awaitsWithdrawal = true
+	h.report(i)
+	h.later(i, workload.WithdrawalMax, runstate.Stopping, func() {
+		if i.awaitsWithdrawal {
+			h.signal(i)
+		}
+	})
+}
+
+func (h *host) signal(i *instance) {
+	i.awaitsWithdrawal = false
+	h.noteSignal(i)
+	h.terminate(i)
 }
 
 // saveAndExit stops an instance. One that uses a synchronous volume first needs a late write to be acknowledged.

@@ -472,7 +472,9 @@ func (v *volume) step(tick bool) {
 		}
 		want = r.Command(want, v.daemon.process.MeshdSilence())
 
-		if tick || r.AppliedTerm() != v.last.State.Term { // a new leader needs a lease
+		needsLease := r.AppliedTerm() != v.last.State.Term // as a new leader does
+		isTransferDue := want.GetTransfer() != 0 && v.mount == nil && v.mounts.transferTerm < v.last.Term
+		if tick || needsLease || isTransferDue {
 			v.tick(want)
 		}
 		if want.GetCampaign() { // a new command does not wait for the next tick

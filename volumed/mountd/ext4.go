@@ -147,8 +147,8 @@ func stepFormat(_, _ string) error {
 	return loop.Sync()
 }
 
-// parseSuperblock returns the size of a file system in bytes. It refuses one that stepFormat cannot have created, to
-// limit the kernel code that another cell can reach. The offsets are those of struct ext4_super_block.
+// parseSuperblock returns the size of a file system in bytes. It refuses one that stepFormat cannot have created. That is no
+// defence against a hostile cell, whose journal can replace the superblock during the mount. The offsets are those of struct ext4_super_block.
 func parseSuperblock(block []byte) (size int64, err error) {
 	if len(block) != superblockSize || binary.LittleEndian.Uint16(block[0x38:]) != unix.EXT4_SUPER_MAGIC {
 		return 0, fmt.Errorf("%w: the device has no ext4 superblock", errDamaged)

@@ -269,7 +269,9 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 
 	b := e.beginSend(probeTarget{transport, request.Host, a.route.path})
 	response, err := transport.RoundTrip(request)
-	if err == nil && response.Body != http.NoBody && response.StatusCode != http.StatusSwitchingProtocols {
+	if err == nil && isStream(request, response) {
+		e.watchStream(request, response)
+	} else if err == nil && response.Body != http.NoBody && response.StatusCode != http.StatusSwitchingProtocols {
 		e.bodies.Add(1)
 		response.Body = &countedBody{response.Body, e}
 	}

@@ -63,11 +63,14 @@ type endpoint struct {
 	http1Unsafe  *http.Transport // see unsafeIdleTimeout
 	rank, active atomic.Int32
 	activeUnsafe atomic.Int32 // of the active requests, those that cannot be sent again
-	bodies       atomic.Int32 // of responses, which are still being passed on
+	bodies       atomic.Int32 // of responses that are still being passed on, except for streams
 	wake         chan struct{}
 
 	mutex sync.Mutex
 	conns map[*backendConn]bool
+
+	streams      context.Context // see watchStream
+	closeStreams context.CancelFunc
 
 	// The cluster's view.
 	desired   api.RouteEndpoint // its State is "" once the instance is gone
@@ -88,6 +91,7 @@ func newEndpoint(key endpointKey, timing *timing) *endpoint {
 	e := &endpoint{endpointKey: key, timing: timing, wake: make(chan struct{}, 1), conns: map[*backendConn]bool{}}
 	e.http1, e.http2 = e.newTransport(idleTimeout), e.newTransport(idleTimeout)
 	e.http1Unsafe = e.newTransport(unsafeIdleTimeout)
+	e.streams, e.closeStreams = context.WithCancel(context.Background())
 	e.http2.Protocols = new(http.Protocols)
 	e.http2.Protocols.SetUnencryptedHTTP2(true)
 	e.setDesired(api.RouteEndpoint{State: api.EndpointPending})
@@ -158,6 +162,8 @@ func (e *endpoint) state() string {
 	switch rank := e.rank.Load(); {
 	case e.desired.Stopping && !e.delaysStop():
 		return api.EndpointWithdrawn
+	case rank == draining && e.isBusy():
+		return api.EndpointFinishing
 	case e.desired.Stopping || e.desired.State == api.EndpointDraining:
 		return api.EndpointDraining
 	case rank == routing:
@@ -168,6 +174,9 @@ func (e *endpoint) state() string {
 
 	return api.EndpointEjected
 }
+
+// isBusy reports whether the instance has open requests other than streams.
+func (e *endpoint) isBusy() bool { return e.active.Load() > 0 || e.bodies.Load() > 0 }
 
 // delaysStop reports whether a stopping instance must first answer a request. Many servers exit at once on their stop
 // signal. The caller holds the mutex.
@@ -190,6 +199,9 @@ func (e *endpoint) setDesired(desired api.RouteEndpoint) (isAwaited bool) {
 		}
 		if desired.Suspected && !e.desired.Suspected {
 			e.connected = false // an idle connection to a dead host would swallow a request
+		}
+		if desired.State == api.EndpointRouting && e.streams.Err() != nil {
+			e.streams, e.closeStreams = context.WithCancel(context.Background()) // a new instance has the same address
 		}
 		if desired.State == "" {
 			desired.Restarts = max(desired.Restarts, e.desired.Restarts) // a crash stays known; see breakage

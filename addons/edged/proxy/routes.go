@@ -110,6 +110,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 		r.holdSeconds.Store(int32(config.HoldSeconds))
 		r.expected.Store(config.Expected)
 		r.endpoints.Store(&list)
+		r.closeStreams()
 		r.setStops(config.Stops, now)
 		probes = append(probes, func() { r.prober.configure(config.ProbeOrder, hasGapEnded) })
 		next[config.Name()] = r
@@ -151,14 +152,13 @@ func (p *Proxy) Withdraw() (hasWithdrawn bool) {
 	stopping := p.stopping
 	p.stopping = nil
 
-	isBusy := func(e *endpoint) bool { return e.active.Load() > 0 || e.bodies.Load() > 0 }
 	for began := time.Now(); len(stopping) > 0 || p.table.Load().delaysStops(); {
 		time.Sleep(2 * time.Millisecond) // a request may have chosen its endpoint, and not be counted yet
 		for _, r := range *p.table.Load() {
 			r.confirmStops()
 		}
 
-		isQuiet := !slices.ContainsFunc(stopping, isBusy) && !p.table.Load().delaysStops()
+		isQuiet := !slices.ContainsFunc(stopping, (*endpoint).isBusy) && !p.table.Load().delaysStops()
 		if isQuiet || time.Since(began) >= p.timing.withdrawal {
 			return true
 		}

@@ -61,6 +61,7 @@ type Assembly struct {
 
 // New builds the cell and registers the controllers. The caller starts the cell.
 func New(config Config) *Assembly {
+	config.Cell.LastAlive = config.Events.Until
 	a := &Assembly{Cell: cell.New(config.Cell)}
 	a.Bodies = blobs.New(a.Cell.Host(), config.Bodies)
 	a.Cell.Register(a.Bodies.Registration())
@@ -90,7 +91,7 @@ func New(config Config) *Assembly {
 	config.VIPs.CastingVotes = a.SyncVolumes.CastingVotes
 	a.VIPs = vip.New(a.Cell.Host(), a.Orchestrator, a.Network, config.VIPs)
 	edges := ingress.New(a.Cell.Host(), a.Orchestrator, a.Network, a.Bodies)
-	a.Orchestrator.SetEdges(edges.StillRoute)
+	a.Orchestrator.SetEdges(edges)
 	a.Cell.Register(edges.Registration())
 	a.Cell.Serve(wire.StreamTraffic, edges.ServeTraffic)
 	a.Cell.Register(a.VIPs.Registration())

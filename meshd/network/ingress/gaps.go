@@ -1,6 +1,7 @@
 package ingress
 
 import (
+	"slices"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -89,6 +90,26 @@ func (c *Controller) StillRoute(name, project string, slot uint16, digest uint64
 			}
 
 			if c.stateOf(cell, route, id) != api.EndpointWithdrawn {
+				return true
+			}
+		}
+	}
+
+	return false
+}
+
+// HasRequests reports whether an edge may have open requests at a local instance that is draining. An edge that still routes to
+// the instance has yet to say.
+func (c *Controller) HasRequests(name string, slot uint16, digest uint64) bool {
+	routes := slices.DeleteFunc(slices.Clone(c.allRoutes()), func(r api.Route) bool { return r.Workload != name })
+	for cell, edge := range c.edges() {
+		if !edge.Up || edge.Suspected {
+			continue
+		}
+
+		for _, route := range routes {
+			state := c.stateOf(cell, route, network.EndpointID(c.host.Self().ID, slot, digest, route.Port))
+			if state == api.EndpointFinishing || state == api.EndpointRouting {
 				return true
 			}
 		}

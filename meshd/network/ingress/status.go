@@ -19,7 +19,9 @@ import (
 // expiryMargin is the remaining lifetime below which a failing renewal is critical.
 const expiryMargin = 7 * 24 * time.Hour
 
-var endpointStates = []string{api.EndpointPending, api.EndpointRouting, api.EndpointDraining, api.EndpointEjected, api.EndpointWithdrawn}
+var endpointStates = []string{
+	api.EndpointPending, api.EndpointRouting, api.EndpointDraining, api.EndpointEjected, api.EndpointWithdrawn, api.EndpointFinishing,
+}
 
 // warningsMax bounds what edged can add to status.
 const warningsMax = 8

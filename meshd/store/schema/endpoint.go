@@ -69,6 +69,8 @@ type EndpointInstance struct {
 
 	// Recovering is set from a failure until the instance has stayed ready for min_ready. No decision reads it.
 	Recovering bool
+	// Finishing is set for a draining instance whose stop waits only for the open requests of an edge.
+	Finishing bool
 
 	Restarts uint16
 	Stops    uint16 // how often Colloid has stopped an instance of the replica; no decision reads it
@@ -141,10 +143,10 @@ const (
 	listMax = 16
 )
 
-func (i *EndpointInstance) flags() [14]*bool {
+func (i *EndpointInstance) flags() [15]*bool {
 	return [...]*bool{
 		&i.Current, &i.Proven, &i.Replaces, &i.Prepared, &i.Overdue, &i.Passed, &i.Finished, &i.Fetching, &i.Lapsed, &i.Removed,
-		&i.Tentative, &i.MustStay, &i.Failed, &i.Recovering,
+		&i.Tentative, &i.MustStay, &i.Failed, &i.Recovering, &i.Finishing,
 	}
 }
 

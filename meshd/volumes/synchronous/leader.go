@@ -247,6 +247,11 @@ func (l *leader) successor() uint64 {
 		return 0
 	}
 
+	// Transfers to two replicas would cancel each other.
+	if l.handingOver {
+		return l.memberOn(l.destination).GetReplica()
+	}
+
 	// A voter that lags catches up during the transfer, which is still much quicker than waiting for failover_after.
 	// One of two may be far behind, and could not take over later either.
 	var lagging uint64

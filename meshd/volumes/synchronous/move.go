@@ -91,7 +91,8 @@ func (l *leader) makesProgress() bool {
 func (l *leader) isDestinationReady() bool {
 	m := l.memberOn(l.destination)
 	hasData := m.GetVoter() && m.Responding && l.isClose(m)
-	return hasData && l.since(l.decided) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination)
+	isDue := l.since(l.decided) >= moveDelay || l.isShuttingDown() // a shutdown stops the workload in any case
+	return hasData && isDue && l.volumes.IsPrepared(l.demand, l.destination)
 }
 
 // isClose reports whether a member has all the data, or will have it soon after the writes have stopped. A slow disk is

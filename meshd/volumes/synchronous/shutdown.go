@@ -18,6 +18,11 @@ const relaysMax = 4
 // that flag is already set while the instances save their data, for which they need the other replicas.
 func (c *Driver) isStopping(cell wire.CellID) bool { return c.hosts[cell].GetStopping() }
 
+// isShuttingDown reports whether this cell's runnerd has begun to stop all instances.
+func (c *Driver) isShuttingDown() bool {
+	return c.member(c.self).Contact.Flags&schema.FlagShuttingDown != 0
+}
+
 // isGoing reports whether a member is about to be lost to a shutdown. A relay takes with it the members that are reached through it.
 func (c *Driver) isGoing(m *blockpb.Member) bool {
 	cell := wire.CellID(m.Cell)
@@ -95,8 +100,7 @@ func (l *leader) shouldExcusePeer() bool {
 	}
 
 	// An owner that is about to leave needs its spare, however slow that is.
-	isShuttingDown := l.member(l.self).Contact.Flags&schema.FlagShuttingDown != 0
-	return l.destination == 0 && !isShuttingDown
+	return l.destination == 0 && !l.isShuttingDown()
 }
 
 // isNeeded reports whether a shutdown of this host has to wait for the volume. It is already true before the shutdown, so that

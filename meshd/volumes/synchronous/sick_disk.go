@@ -133,7 +133,9 @@ func (t triage) hasJustTakenOver() bool {
 // refuges returns the cells to which an owner with a sick disk could hand over, best first.
 func (l *leader) refuges() []wire.CellID {
 	return slices.DeleteFunc(slices.Clone(l.candidates()), func(cell wire.CellID) bool {
-		return !l.hasBetterDisk(l.memberOn(cell)) || l.volumes.HasCrashedOn(l.demand, cell) // slow is better than down
+		// Slow is better than down, and a cell with a full disk would hand the volume back.
+		isFuller := !l.hasRoom(cell) && l.hasRoom(l.self)
+		return !l.hasBetterDisk(l.memberOn(cell)) || l.volumes.HasCrashedOn(l.demand, cell) || isFuller
 	})
 }
 

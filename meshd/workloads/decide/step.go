@@ -51,7 +51,9 @@ func (p *pass) addSteps(r *replica) {
 		}
 		if record, reason, changed := p.renumbered(r, x); changed {
 			p.plan.Steps = append(p.plan.Steps, Step{Renumber, reason, record})
-		} else if action, reason := p.next(r, x); action != 0 && !x.postpones(action, reason) {
+		} else if action, reason := p.next(r, x); x.postpones(action, reason) {
+			p.plan.Postponed = append(p.plan.Postponed, x.EndpointInstance)
+		} else if action != 0 {
 			p.plan.Steps = append(p.plan.Steps, stepOf(action, reason, x.EndpointInstance))
 		}
 	}
@@ -413,11 +415,20 @@ func (p *pass) nextServing(r *replica, x *member) (Action, Reason) {
 		return Stop, reason // there is neither a budget to share nor a replica to take the traffic
 	case !draining:
 		return Drain, reason
-	case x.Announced && p.whyStopServing(r, x, Stop) != "":
+	case x.Announced && p.whyStopServing(r, x, Stop) != "" && !p.mayFinishRequests(r, x):
 		return Stop, reason
 	}
 
 	return 0, ""
+}
+
+// mayFinishRequests reports whether a draining instance stays for its open requests. That is so only in an update, and only if
+// nothing waits for its exit.
+func (p *pass) mayFinishRequests(r *replica, x *member) bool {
+	if !x.Finishing || x.cell.Emptying() || p.isAwaited(r, x) {
+		return false
+	}
+	return r.has(func(y *member) bool { return y.Digest != x.Digest && y.relieves(x) && r.better(y, x) })
 }
 
 // whyStopServing returns the reason to take a serving instance out of service, or "". next is Drain or Stop, and the latter

@@ -3,6 +3,7 @@
 //	crash    exit with code 7
 //	echo     echo TCP and UDP on port 7, and upgraded HTTP connections on port 8080, over IPv4 only
 //	front    serve port 8080 from the journal that the second argument names
+//	graceful serve port 8080 like a careful server; the arguments are the times for its start and its stop
 //	journal  store and serve /data/journal on port 8080, after the delay in the second argument
 //	nosync   execute the remaining arguments, with an fdatasync that does nothing
 //	say      print the second argument and wait
@@ -50,6 +51,11 @@ func main() {
 	case "front":
 		fmt.Fprintln(os.Stderr, "misbehave:", front(os.Args[2]))
 		os.Exit(1)
+	case "graceful":
+		if err := graceful(os.Args[2], os.Args[3]); err != nil {
+			fmt.Fprintln(os.Stderr, "misbehave:", err)
+			os.Exit(1)
+		}
 	case "journal":
 		fmt.Fprintln(os.Stderr, "misbehave:", journal(os.Args[2]))
 		os.Exit(1)

@@ -18,6 +18,9 @@ const (
 	// startTime and stopTime are what each program needs. The Compose files set the latter.
 	startTime = time.Second
 	stopTime  = 2 * time.Second
+	// neighbourStopTime is what the service neighbourKey of another project needs to stop.
+	neighbourStopTime = 30 * time.Second
+	neighbourKey      = "spread.neighbour"
 	// deployTime is the time from the first apply until all services are good.
 	deployTime = 28 * time.Second
 	// backoffMax is the longest delay before a restart, and bootWait is how long a host looks for the others after its boot.
@@ -104,6 +107,9 @@ func newCluster(of Case, trace func(string)) (c *cluster, err error) {
 // deploy applies the project, and gives the hosts their roles.
 func (c *cluster) deploy(events []Event) error {
 	c.apply(func(*service) bool { return true })
+	if slices.ContainsFunc(events, func(e Event) bool { return e.Verb == slowReboot }) {
+		c.operate(c.addNeighbour)
+	}
 
 	// The first event must not always meet the same phase of the cells' timers.
 	wait := deployTime + time.Duration(c.Random().Int64N(int64(3*time.Second)))
@@ -135,6 +141,14 @@ func (c *cluster) deploy(events []Event) error {
 	return nil
 }
 
+// addNeighbour runs a slow service on every host.
+func (c *cluster) addNeighbour(through *host) {
+	c.write(through, &service{name: "neighbour", key: neighbourKey, spec: &workload.Spec{
+		Runtime: workload.RuntimeOCI, Image: "programs.example/bin/lingers-neighbour:1", Project: "neighbour",
+		Replicas: 1, EveryCell: true, StopGraceSeconds: uint16(neighbourStopTime.Seconds()),
+	}})
+}
+
 // service returns the service with a name from the Compose file, or nil.
 func (c *cluster) service(name string) *service {
 	if i := slices.IndexFunc(c.services, func(s *service) bool { return s.name == name }); i >= 0 {
@@ -143,8 +157,17 @@ func (c *cluster) service(name string) *service {
 	return nil
 }
 
+// serviceByKey returns nil for the neighbour.
 func (c *cluster) serviceByKey(key string) *service {
-	return c.services[slices.IndexFunc(c.services, func(s *service) bool { return s.key == key })]
+	if i := slices.IndexFunc(c.services, func(s *service) bool { return s.key == key }); i >= 0 {
+		return c.services[i]
+	}
+	return nil
+}
+
+// requires reports whether a service depends on another, directly or indirectly.
+func (c *cluster) requires(s, other *service) bool {
+	return slices.ContainsFunc(c.dependenciesOf(s), func(d *service) bool { return d == other || c.requires(d, other) })
 }
 
 // dependenciesOf returns the services that a service names in depends_on.

@@ -29,6 +29,9 @@ type verb struct {
 	isVisible bool
 }
 
+// slowReboot is a reboot in a cluster whose hosts also run another project, which needs neighbourStopTime to stop.
+const slowReboot = "slow-reboot"
+
 // application lists the services that are built from the user's code, and so are released together.
 var application = []string{"migrate", "web", "worker"}
 
@@ -51,6 +54,11 @@ var verbs = map[string]verb{
 		end:   func(c *cluster, h *host) { c.setDrained(h, false) },
 	},
 	"reboot": {
+		cost:  costPlanned,
+		begin: func(_ *cluster, h *host) { h.ShutDown() },
+		end:   (*cluster).boot,
+	},
+	slowReboot: {
 		cost:  costPlanned,
 		begin: func(_ *cluster, h *host) { h.ShutDown() },
 		end:   (*cluster).boot,
@@ -190,7 +198,7 @@ func (c *cluster) boot(h *host) {
 	switch {
 	case h.IsShuttingDown():
 		c.After(time.Second, func() { c.boot(h) })
-	case !h.Up() && !h.has("reboot", "power-cut", "kill-meshd"):
+	case !h.Up() && !h.has("reboot", slowReboot, "power-cut", "kill-meshd"):
 		h.Boot()
 		h.bootEnd = c.Now() + bootWait
 	}

@@ -145,6 +145,7 @@ func (j *judge) watch() {
 
 	for _, h := range j.hosts {
 		h.Host().Failed = func(key string, revision uint64) { j.noteFailure(h, key, revision) }
+		h.Host().Signalled = func(key string) { j.checkStop(h, key) }
 	}
 }
 
@@ -192,11 +193,11 @@ func (j *judge) hasToWait(s *service) bool {
 
 // checkStart verifies that a new revision obeys depends_on.
 func (j *judge) checkStart(_ *sim.World, _ *sim.Node, action runstate.Action) error {
-	if action.Kind != runstate.Start {
+	s := j.serviceByKey(action.Key)
+	if action.Kind != runstate.Start || s == nil {
 		return nil
 	}
 
-	s := j.serviceByKey(action.Key)
 	for _, p := range s.prerequisites {
 		hasWorked := func(revision uint64) bool { return j.HasWorked(p.dependency.key, revision) }
 		if p.revision == action.ID.Digest && !slices.ContainsFunc(p.dependency.revisions[p.oldest:], hasWorked) {
@@ -206,9 +207,29 @@ func (j *judge) checkStart(_ *sim.World, _ *sim.Node, action runstate.Action) er
 	return nil
 }
 
+// checkStop verifies that a single shutdown or drain stops a service only after those that depend on it. A drain replaces a
+// service without volumes before it stops that service, so nothing waits for it.
+func (j *judge) checkStop(h *host, key string) {
+	s := j.serviceByKey(key)
+	if s == nil || len(j.events) != 1 || (!h.IsShuttingDown() && !h.has("drain")) {
+		return
+	}
+
+	for _, other := range j.services {
+		stopsFirst := h.IsShuttingDown() || other.hasVolumes()
+		if stopsFirst && j.requires(other, s) && h.HasProcess(other.key) {
+			j.err = fmt.Errorf("%s is stopped before %s, which depends on it", s.name, other.name)
+		}
+	}
+}
+
 // noteDecision postpones the rest. A program that can run nowhere is rightly tried again and again.
 func (j *judge) noteDecision(_ *sim.World, n *sim.Node, key string, _ schema.EndpointState, step decide.Step) error {
 	s := j.serviceByKey(key)
+	if s == nil {
+		return nil
+	}
+
 	j.firstHost[s] = cmp.Or(j.firstHost[s], n)
 	if step.Action == decide.Start && step.Record.Digest != s.revisions[0] {
 		j.lastHost[s] = n

@@ -35,7 +35,7 @@ var layouts = map[string]layout{
 		roles:   []Role{Home, Next, Other},
 		events: []string{
 			"drain home, drain home for 3s, drain next",
-			"reboot home for 30s, reboot next for 30s, reboot other for 30s",
+			"reboot home for 30s, reboot next for 30s, reboot other for 30s, slow-reboot home for 50s, slow-reboot next for 50s",
 			"power-cut home, power-cut home for 20s, power-cut next, power-cut next for 20s, power-cut other",
 			"outage home for 8s, outage home for 20s, outage home for 40s, outage next for 8s, outage other for 40s",
 			"cut-link home, cut-link next, cut-link other",
@@ -65,7 +65,7 @@ var layouts = map[string]layout{
 		options: sim.Options{Cells: 1, Synchronous: true},
 		roles:   []Role{Home},
 		events: []string{
-			"drain home, drain home for 3s, reboot home for 30s, power-cut home for 20s",
+			"drain home, drain home for 3s, reboot home for 30s, slow-reboot home for 50s, power-cut home for 20s",
 			"kill-meshd home, kill-meshd home for 1s, kill-runnerd home for 5s, half-boot home for 40s",
 			"full-disk home for 40s, slow-disk home, cannot-launch home for 40s, crash-db home for 40s, crash-web home for 40s",
 		},
@@ -75,7 +75,7 @@ var layouts = map[string]layout{
 
 var pairEvents = []string{
 	"drain home, drain home for 3s, drain next",
-	"reboot home for 30s, reboot next for 30s",
+	"reboot home for 30s, reboot next for 30s, slow-reboot home for 50s, slow-reboot next for 50s",
 	"power-cut home, power-cut home for 20s, power-cut next, power-cut next for 20s",
 	"outage home for 8s, outage home for 20s, outage home for 40s, outage next for 8s, outage next for 40s",
 	"cut-link home for 40s",
