@@ -108,7 +108,8 @@ func (r *transcript) adjust(status *api.Status, isStuck bool) {
 
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
-		w.Restoring = clitest.DecodeOnce(r.hosts.Store.Heads[w.Key][0].Value).IsBeingRestored()
+		heads := r.hosts.Store.Heads[w.Key] // a poll can fall between the writes of one change
+		w.Restoring = len(heads) > 0 && clitest.DecodeOnce(heads[0].Value).IsBeingRestored()
 		if w.Restoring || hasMoved {
 			w.Instances = nil
 		}
