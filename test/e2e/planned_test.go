@@ -73,7 +73,11 @@ func TestColloidsShareOfEachWait(t *testing.T) {
 
 	for range testenv.Size(1, 5) {
 		measure("an update", stop+start, 0, update)
-		measure("a drain", stop+start, 0, s.drain)
+		measure("a drain", stop+start, 0, func(owner, edge *cluster.Cell) {
+			s.run(edge, 0, "cells", "drain", "--detach", owner.Name) // the command would wait for the worker
+			s.awaitSuccessor(owner)
+			s.run(edge, 0, "cells", "uncordon", owner.Name)
+		})
 		measure("a shutdown", stop+start, 0, s.reboot)
 		measure("a power cut", start, 1, func(owner, _ *cluster.Cell) {
 			s.check(owner.PowerOff())
