@@ -43,7 +43,15 @@ func (w *World) shutDownAll() {
 			}
 			n.saveAndExit(i)
 		}
-		w.After(time.Duration(w.random.Int64N(int64(shutdownSpread))), func() { n.shutDown(stop) })
+		w.After(time.Duration(w.random.Int64N(int64(shutdownSpread))), func() {
+			// The grace period of an earlier stop may be longer than the deadline.
+			for _, i := range n.host.sorted() {
+				if i.state == runstate.Stopping {
+					stop(i)
+				}
+			}
+			n.shutDown(stop)
+		})
 	}
 	if w.Run(shutdownWithin) != nil {
 		return
