@@ -464,7 +464,20 @@ func (j *judge) budget(s *service) (total time.Duration) {
 			badHost = e.Host
 		}
 		total += ownTime + cost
+		if e.Verb == "drain" {
+			total += j.dependantsStopTime(s)
+		}
 	}
 
+	return total
+}
+
+// dependantsStopTime returns for how long the handover of a service's volumes waits for the services that stop before it.
+func (j *judge) dependantsStopTime(s *service) (total time.Duration) {
+	for _, other := range j.services {
+		if s.hasVolumes() && other.hasVolumes() && !other.spec.Job && j.requires(other, s) {
+			total += stopTime
+		}
+	}
 	return total
 }
