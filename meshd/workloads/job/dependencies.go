@@ -28,7 +28,10 @@ func (c Conditions) Has(condition workload.Condition) bool { return c&(1<<condit
 // ReachedBy returns the conditions that an instance on a cell meets.
 func ReachedBy(instance *schema.EndpointInstance, cell *placement.Cell) Conditions {
 	isRunning := cell.Live() && instance.Exists() && !instance.Fetching
-	if !isRunning {
+
+	// A stop can overtake a start that the host has never carried out, as in a shutdown.
+	mayNeverHaveRun := instance.State == schema.EndpointStopping && !instance.Proven
+	if !isRunning || mayNeverHaveRun {
 		return 0
 	}
 	if cell.Trusted && instance.State == schema.EndpointReady {

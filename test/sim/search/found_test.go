@@ -24,6 +24,7 @@ func TestCasesThatFoundBugs(t *testing.T) {
 		"a reservation is made and released in a loop":      "shop on two-hosts with seed 1: full-disk next, wait 3s, reboot home for 30s",
 		"a volume flees to a host where it crashes":         "blog on two-hosts with seed 0: cannot-launch home, wait 1.3s, slow-disk next",
 		"a volume flees to a full disk, and comes back":     "blog on no-witness with seed 6: slow-disk home, wait 12.3s, full-disk next",
+		"a start that a stopping host ignores counts":       "shop on three-hosts with seed 2: release-all, wait 3.3s, slow-reboot home for 50s",
 		"a stopping owner outruns its successor":            "blog on no-witness with seed 0: slow-disk home, wait 5s, reboot home for 30s",
 		"a voter without meshd does not count":              "shop on three-hosts with seed 10: kill-meshd next, wait 1.7s, full-disk home",
 		"a stopping host asks for its volume back":          "blog on three-hosts with seed 10: reboot home for 30s, wait 1.7s, kill-meshd next",
