@@ -58,6 +58,7 @@ type fileHolder struct {
 	layer     uint64
 	anonymous uint64   // in the volumes that its image declares, which are never discarded, because they may have a database
 	paths     []string // of those volumes
+	isStopped bool
 }
 
 func (h fileHolder) size() uint64 { return h.layer + h.anonymous }
@@ -139,8 +140,13 @@ func (m *layerSizes) alarms() []api.Alarm {
 		text += ", mostly in " + strings.Join(m.largest.paths, " or ")
 	}
 
-	hint := fmt.Sprintf("Delete some of the container's files with `%s`. To discard all of them, run `%s`, and deploy again.",
-		cmdline.Format("colloid exec %s rm FILE", name), cmdline.Format("colloid delete %s", name))
+	first := "Delete some of the container's files"
+	if m.largest.isStopped {
+		first = "Start the container, and delete some of its files"
+	}
+
+	hint := fmt.Sprintf("%s with `%s`. To discard all of them, run `%s`, and deploy again.",
+		first, cmdline.Format("colloid exec %s rm FILE", name), cmdline.Format("colloid delete %s", name))
 	return []api.Alarm{api.AlarmWorkloadFillingDisk.Warning(text, hint).ForWorkload(m.largest.key).ForItem("files")}
 }
 
@@ -182,7 +188,7 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 
 			kept := w.s.containers.Kept
 			containers = append(containers, measuredContainer{
-				fileHolder: fileHolder{key: i.key, paths: i.spec.AnonymousVolumes()},
+				fileHolder: fileHolder{key: i.key, paths: i.spec.AnonymousVolumes(), isStopped: i.phase != phaseRunning},
 				run:        containerRun{id, i.epoch, kept.Layer(i.key, id.Slot, i.spec)},
 				volumes:    kept.Volumes(i.key, id.Slot, i.spec),
 				group:      w.s.options.Groups.Path(i.group),
@@ -196,6 +202,7 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 		now.kept[layer] = image.KeptLayerSize(layer, space)
 	}
 
+	now.largest = w.largestStopped(now.kept, space)
 	for _, c := range containers {
 		deleted, deletedInVolumes := procfs.DeletedFiles(c.group.Members(), c.volumes)
 		c.layer = now.kept[c.run.kept]
@@ -213,6 +220,23 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 	}
 
 	return now
+}
+
+// largestStopped returns the workload with the most files that no instance uses. layers has the sizes of the kept layers.
+func (w *layerWatch) largestStopped(layers map[string]uint64, space image.Space) (largest fileHolder) {
+	totals := map[string]uint64{}
+	for _, part := range w.s.containers.Kept.Stopped() {
+		size, isMeasured := layers[part.Directory]
+		if !isMeasured {
+			size = image.KeptLayerSize(part.Directory, space)
+		}
+
+		totals[part.Key] += size
+		if totals[part.Key] > largest.size() {
+			largest = fileHolder{key: part.Key, layer: totals[part.Key], isStopped: true}
+		}
+	}
+	return largest
 }
 
 // findCulprit returns the container whose layer has grown most between two measurements, if the disk is nearly full and

@@ -24,7 +24,7 @@ import (
 //	kept/FILES-DIGEST/SLOT/layer-LAYER-DIGEST   a writable layer
 //	kept/FILES-DIGEST/SLOT/volumes              the anonymous volumes
 //
-// In a part, the link "user" leads to the directory of the instance that used it last.
+// In a part, the link "user" leads to the directory of the instance that used it last. The link "workload" has its key.
 // KeptFiles is safe for concurrent use.
 type KeptFiles struct {
 	directory string
@@ -34,7 +34,10 @@ type KeptFiles struct {
 	discards sync.Map   // layers to remove once they are unmounted, by the directory of their instance
 }
 
-const userName = "user"
+const (
+	userName     = "user"
+	workloadName = "workload"
+)
 
 var errFilesInUse = errors.New("waiting for the previous container, which still uses its files")
 
@@ -67,6 +70,23 @@ func (k *KeptFiles) Layer(key string, slot uint16, spec *workload.Spec) string {
 
 // Layers returns the directories of all kept layers.
 func (k *KeptFiles) Layers() []string { return glob(k.directory, "*/*/layer-*") }
+
+// StoppedPart is a layer, or the anonymous volumes, of a replica that has no instance.
+type StoppedPart struct {
+	Key       string // of the workload
+	Directory string
+}
+
+// Stopped returns the parts that no instance uses.
+func (k *KeptFiles) Stopped() (parts []StoppedPart) {
+	for _, part := range glob(k.directory, "*/*/*") {
+		key, err := os.Readlink(filepath.Join(part, workloadName))
+		if err == nil && !hasUser(part) {
+			parts = append(parts, StoppedPart{key, part})
+		}
+	}
+	return parts
+}
 
 // Volumes returns the directory of an instance's anonymous volumes, or "" if it has none.
 func (k *KeptFiles) Volumes(key string, slot uint16, spec *workload.Spec) string {
@@ -124,7 +144,7 @@ func (k *KeptFiles) take(j *backend.Job, base uint32) error {
 	}
 
 	for _, part := range k.parts(j) {
-		if err := takePart(part, j.Config.Directory, base); err != nil {
+		if err := takePart(part, j, base); err != nil {
 			return fmt.Errorf("keep the container's files: %w", err)
 		}
 		k.pruneLayers(filepath.Dir(part))
@@ -133,7 +153,7 @@ func (k *KeptFiles) take(j *backend.Job, base uint32) error {
 	return nil
 }
 
-func takePart(part, user string, base uint32) error {
+func takePart(part string, j *backend.Job, base uint32) error {
 	if err := os.MkdirAll(part, backend.DirectoryMode); err != nil {
 		return err
 	}
@@ -142,13 +162,19 @@ func takePart(part, user string, base uint32) error {
 	if err := errors.Join(os.Chmod(part, 0o710), os.Chown(part, 0, int(base))); err != nil {
 		return err
 	}
-	if userOf(part) == user {
+	if err := setLink(filepath.Join(part, workloadName), j.Key); err != nil {
+		return err
+	}
+	return setLink(filepath.Join(part, userName), j.Config.Directory)
+}
+
+func setLink(link, target string) error {
+	if present, _ := os.Readlink(link); present == target {
 		return nil
 	}
 
-	link := filepath.Join(part, userName)
 	_ = os.Remove(link) // Symlink fails if it is still there
-	return os.Symlink(user, link)
+	return os.Symlink(target, link)
 }
 
 // pruneLayers removes the layers of a replica's earlier revisions. Without an instance, the replica may only be stopped,

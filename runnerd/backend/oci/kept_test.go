@@ -47,6 +47,9 @@ func TestKeptFiles(t *testing.T) {
 	if !exists(oldLayer) {
 		t.Error("a stopped service has lost its layer")
 	}
+	if got, want := k.Stopped(), []StoppedPart{{old.Key, oldLayer}, {old.Key, k.volumes(old)}}; !slices.Equal(got, want) {
+		t.Errorf("the stopped parts are %v, want %v", got, want)
+	}
 
 	must(k.take(next, 1<<20))
 	k.Expire(owner, true, 0)

@@ -1,12 +1,15 @@
 package store
 
 import (
+	"errors"
 	"os"
 	"runtime"
 	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
 )
@@ -30,6 +33,28 @@ func TestUsageCountsFilesBeyondTheLongestPath(t *testing.T) {
 
 	if _, inodes := Usage(directory); inodes != 23 {
 		t.Errorf("got %d inodes, want 23", inodes)
+	}
+}
+
+func TestUsageCountsATreeOfAnyDepth(t *testing.T) {
+	const depth = 2100
+
+	directory := t.TempDir()
+	level := openBelow(unix.AT_FDCWD, directory)
+	for range depth {
+		err := errors.Join(unix.Mkdirat(level, "a", 0o700), unix.Mkdirat(level, "next", 0o700), unix.Symlinkat("/usr", level, "z"))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		next := openBelow(level, "next")
+		unix.Close(level)
+		level = next
+	}
+	unix.Close(level)
+
+	if _, inodes := Usage(directory); inodes != 1+3*depth {
+		t.Errorf("got %d inodes, want %d", inodes, 1+3*depth)
 	}
 }
 
