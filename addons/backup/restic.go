@@ -108,15 +108,19 @@ func (r *repository) sftpOption(log string) (string, error) {
 }
 
 // run runs restic and waits for it. input and output may be nil.
-func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, arguments ...string) error {
+func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, arguments ...string) (err error) {
 	program, err := findProgram("restic", "restic")
 	if err != nil {
 		return err
 	}
 
-	if err := os.MkdirAll(r.temporaryDirectory(), 0o700); err != nil { // reading a backup needs none
-		ratelog.Warn("cannot create the temporary directory yet", "error", err)
-	}
+	// Reading a backup needs no temporary files. If restic does need one, it only reports a missing directory.
+	unprepared := os.MkdirAll(r.temporaryDirectory(), 0o700)
+	defer func() {
+		if err != nil && unprepared != nil {
+			err = fmt.Errorf("%w; %v", err, unprepared)
+		}
+	}()
 
 	// restic relays the messages of ssh, but may exit before it has done so. A file keeps them.
 	sshLog := filepath.Join(temporaryName, fmt.Sprintf("ssh-%016x", rand.Uint64()))
@@ -326,7 +330,7 @@ func (r *repository) create(ctx context.Context) error {
 	// A missing directory is probably on a disk that is not mounted.
 	if _, err := os.Stat(r.policy.Destination); filepath.IsAbs(r.policy.Destination) && err != nil {
 		return fmt.Errorf("%w: create the directory, and give it to the user colloid-backup. "+
-			"Under systemd, it must be in /var/backups/colloid", err)
+			"Under systemd, it must be in /var/backups/colloid, and you must then run `systemctl restart colloid-backup`", err)
 	}
 	return r.runWithin(ctx, shortTimeout, nil, "init")
 }
