@@ -13,6 +13,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
@@ -70,6 +71,7 @@ type progress struct {
 	state api.WorkloadState
 	since time.Time
 
+	shortage     volumes.Shortage
 	hasCountdown bool // line was printed with one
 	retries      retries
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // quietWait is how long a command waits for containers before it says what they are doing.
-const quietWait = 15 * time.Second
+const quietWait = 5 * time.Second
 
 // awaitContainers implements WaitFlags.LikeCompose. Unlike --wait, it says nothing about the health of the services.
 func (w *waiter) awaitContainers(ctx context.Context) error {
@@ -112,6 +112,9 @@ func (w *waiter) checkCanRun(ctx context.Context, status *api.Status, now *api.W
 
 	for _, suspect := range suspects {
 		w.progress[suspect.Key] = cmp.Or(w.progress[suspect.Key], new(progress))
+		if err := w.progress[suspect.Key].shortage.Check(status, suspect.VolumeGroup+"-0"); err != nil {
+			return exit.Errorf(exit.Failed, "%s does not start until there is space: %w", client.NameOf(suspect.Key), err)
+		}
 		if w.progress[suspect.Key].failed(suspect) || cannotLaunch(suspect) {
 			return w.failure(ctx, suspect, describeState(status, suspect))
 		}

@@ -46,8 +46,12 @@ func AwaitJob(ctx context.Context, a *client.App, key string, dependencies []wor
 			if err := checkDependencies(status, dependencies, awaited); err != nil {
 				return false, err
 			}
+			if err := p.shortage.Check(status, w.VolumeGroup+"-0"); err != nil {
+				return false, exit.Errorf(ExitNotRun, "cannot run the job: %w", err)
+			}
 
-			if w.State == api.WorkloadWaiting && w.Reason != p.line {
+			isHeldUp := w.State == api.WorkloadWaiting || w.State == api.WorkloadUnsatisfied
+			if isHeldUp && w.Reason != p.line {
 				p.line = w.Reason
 				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
 			}

@@ -22,6 +22,7 @@ func (c *Client) borrow() (release func(), err error) {
 	var keepAlive *api.Stream
 	var owner, reported string
 	var hasReported bool
+	var shortage Shortage
 	began := time.Now()
 
 	release = func() {
@@ -38,20 +39,26 @@ func (c *Client) borrow() (release func(), err error) {
 			keepAlive, err = c.session.Dialer.OpenStream(open)
 		}
 
+		if err != nil || c.isReady() {
+			return c.isReady(), err
+		}
+		if err := shortage.Check(c.status, c.Name); err != nil {
+			return false, err
+		}
+
 		// A new cluster may lack the labels or the host policy that the workload needs.
 		reason := (&Fill{Use: plan.Use{Workloads: c.Workloads}}).whyUnused(c.status)
-		if c.isOutOfSpace() || reason == "" {
+		if reason == "" {
 			reason = c.problems()
 		}
 
-		isOverdue := c.isOutOfSpace() || time.Since(began) > quietWait
-		if !c.isReady() && isOverdue && (!hasReported || reason != reported) {
+		if time.Since(began) > quietWait && (!hasReported || reason != reported) {
 			hasReported = true
 			reported = reason
 			c.app.Talk("waiting for a host to serve volume %s%s", c.Name, reason)
 		}
 
-		return c.isReady(), err
+		return false, nil
 	})
 	if err != nil {
 		release()
@@ -70,6 +77,37 @@ func (c *Client) isOutOfSpace() bool {
 	return slices.ContainsFunc(c.status.Alarms, func(a api.Alarm) bool {
 		return a.Volume == c.Name && a.Code == api.AlarmVolumeCannotGrow && a.Severity == api.Critical
 	})
+}
+
+// Shortage ends the wait for a volume that full disks keep from being mounted, which only the operator can change.
+// The zero value is ready to use.
+type Shortage struct{ since time.Time }
+
+// The times that the hosts get to end a shortage by themselves.
+const (
+	evictionWait = 3 * time.Second  // by deleting automatic snapshots
+	handoverWait = 20 * time.Second // by moving the volume, which needs a majority without the full host
+)
+
+// Check returns an error with the remedy once such a volume is not worth waiting for. name is a group, such as db-0.
+func (s *Shortage) Check(status *api.Status, name string) error {
+	c := &Client{status: status}
+	c.Name = name
+	if exists := c.use(status); !exists || c.Serving || !c.isOutOfSpace() {
+		s.since = time.Time{}
+		return nil
+	}
+
+	limit := evictionWait
+	if len(c.Replicas) >= 3 {
+		limit = handoverWait
+	}
+
+	s.since = cmp.Or(s.since, time.Now())
+	if time.Since(s.since) < limit {
+		return nil
+	}
+	return exit.Errorf(exit.Failed, "volume %s is not mounted, because a disk is full%s", name, c.problems())
 }
 
 // whileMounted calls work. A synchronous volume is mounted for that time, even if its workloads are stopped.

@@ -65,3 +65,26 @@ func TestADepartureWarnsOnceForAllVolumes(t *testing.T) {
 		}
 	}
 }
+
+func TestNoCommandWaitsLongForAVolumeOnAFullDisk(t *testing.T) {
+	status := &api.Status{
+		Volumes: []api.VolumeStatus{{Name: "db-0"}},
+		Alarms:  []api.Alarm{api.AlarmVolumeCannotGrow.Critical("the volume cannot be mounted", "Free 9 MiB.")},
+	}
+	status.Alarms[0].Volume = "db-0"
+
+	var shortage Shortage
+	if err := shortage.Check(status, "db-0"); err != nil {
+		t.Errorf("the host has had no time to delete snapshots: %v", err)
+	}
+
+	shortage.since = shortage.since.Add(-evictionWait)
+	if err := shortage.Check(status, "db-0"); err == nil || !strings.Contains(err.Error(), "Free 9 MiB.") {
+		t.Errorf("a lasting shortage gives %v", err)
+	}
+
+	status.Volumes[0].Replicas = make([]api.VolumeReplica, 3)
+	if err := shortage.Check(status, "db-0"); err != nil {
+		t.Errorf("the volume has had no time to move: %v", err)
+	}
+}
