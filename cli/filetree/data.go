@@ -85,6 +85,9 @@ func dataOf(file *os.File) (*Data, error) {
 	return d, nil
 }
 
+// Info describes Root as it was when it was admitted.
+func (d *Data) Info() fs.FileInfo { return d.admitted }
+
 // OpenData admits a directory of data.
 func (p *Project) OpenData(directory string) (*Data, error) {
 	file, err := p.open(directory)

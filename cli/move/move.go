@@ -43,7 +43,7 @@ func (m *Move) Run(ctx context.Context, s *client.Session, goal plan.Goal, d *de
 	m.attempt = nextAttempt(state)
 	goal.Move = &m.attempt
 	goal.Delete, goal.Orphans = nil, nil // hold deletes what is left of earlier attempts
-	d.Sources = m.attachSources(&goal)
+	d.Sources = m.attachSources(ctx, s, &goal)
 
 	p, err := m.review(ctx, s, goal, d)
 	if err != nil || d.DryRun {

@@ -32,7 +32,7 @@ type proposal struct {
 }
 
 // attachSources makes the goal fill each volume from its source, through root on this host.
-func (m *Move) attachSources(goal *plan.Goal) deploy.Sources {
+func (m *Move) attachSources(ctx context.Context, s *client.Session, goal *plan.Goal) deploy.Sources {
 	fills := deploy.Sources{}
 	for i, d := range goal.Workloads {
 		goal.Workloads[i].Sources = map[string]plan.Source{}
@@ -48,8 +48,13 @@ func (m *Move) attachSources(goal *plan.Goal) deploy.Sources {
 				fill.Import = volumes.Import{StartEmpty: true}
 			}
 
+			source := plan.Source{Fill: fill.Fill, IsMissing: from.isMissing, Type: plan.SourceDirectory}
+			if from.volume == "" {
+				source.Type = fill.TypeOnHost(ctx, s)
+			}
+
 			fills[fill.Fill] = fill
-			goal.Workloads[i].Sources[v.Name] = plan.Source{Fill: fill.Fill, IsMissing: from.isMissing}
+			goal.Workloads[i].Sources[v.Name] = source
 		}
 	}
 	return fills

@@ -63,7 +63,11 @@ func (p *planner) awaitData(st *Step, v *workload.Volume) error {
 			st.Name(), v.Name, cmdline.Format("colloid volumes import %s FILE", group)))
 	}
 
+	// The volume's content cannot tell whether it stands for a file, because containers write it.
 	source, hasSource := st.Sources[v.Name]
+	isPresumedFile := isNew && source.Type == SourceUnseen && source.IsFile
+	v.IsFile = v.IsFile || source.Type == SourceFile || isPresumedFile
+
 	if !hasSource || st.AwaitsImport {
 		return nil
 	}
@@ -106,13 +110,15 @@ func (p *planner) fillOf(group string, source workload.Fill) *Fill {
 	return fill
 }
 
-// inheritMark makes a volume wait for its data if it does so in a user of its group, and reports whether any of them mounts it.
+// inheritMark makes a volume wait for its data, or stand for a file, if it does so in a user of its group. It reports whether
+// any of them mounts the volume.
 func inheritMark(v *workload.Volume, users []*workload.Spec) (isMounted bool) {
 	for _, spec := range users {
 		for _, other := range spec.Volumes {
 			if other.Name == v.Name {
 				v.AwaitData = max(v.AwaitData, other.AwaitData)
 				v.OnlyImport = v.OnlyImport || other.OnlyImport
+				v.IsFile = v.IsFile || other.IsFile
 				isMounted = true
 			}
 		}

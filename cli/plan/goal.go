@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"io/fs"
 	"slices"
 
 	"colloid.net/internal/workload"
@@ -104,9 +105,27 @@ type Desired struct {
 // Source is the directory or file that has the first content of a volume.
 type Source struct {
 	workload.Fill
-	IsMissing   bool  // there is nothing to copy
-	IsLocalFile bool  // it is a file on the operator's machine
-	Err         error // why it cannot be read
+	IsMissing bool // there is nothing to copy
+	Type      SourceType
+	Err       error // why it cannot be read
+}
+
+// SourceType is what a look at a [Source] has found.
+type SourceType int
+
+// The types of a source.
+const (
+	SourceUnseen SourceType = iota // it is missing or out of reach
+	SourceDirectory
+	SourceFile
+)
+
+// TypeOf returns the type of a source that exists.
+func TypeOf(info fs.FileInfo) SourceType {
+	if info.IsDir() {
+		return SourceDirectory
+	}
+	return SourceFile
 }
 
 // Action is a change that needs no definition.

@@ -158,7 +158,7 @@ func checkHostNames(j *judge, st *Step) []string {
 func checkFiles(_ *judge, st *Step) (messages []string) {
 	for _, v := range st.Spec.Volumes {
 		source, hasSource := st.Sources[v.Name]
-		if !hasSource || source.IsOnHost || source.IsLocalFile {
+		if !hasSource || source.IsOnHost || source.Type == SourceFile {
 			continue
 		}
 

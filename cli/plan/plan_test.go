@@ -306,3 +306,31 @@ func TestAnEditAfterAnAutomaticRollbackKeepsTheGuards(t *testing.T) {
 		}
 	}
 }
+
+func TestTheSourceDecidesWhetherAVolumeIsAFile(t *testing.T) {
+	const directory, file = "stateful db { volume data /data }", "stateful db { volume data /data file=true }"
+	presumed := workload.Fill{IsFile: true}
+
+	for name, test := range map[string]struct {
+		deployed string
+		source   Source
+		want     bool
+	}{
+		"a file":                            {"", Source{Type: SourceFile}, true},
+		"a directory with a file's name":    {"", Source{Fill: presumed, Type: SourceDirectory}, false},
+		"a missing file":                    {"", Source{Fill: presumed}, true},
+		"a file that this machine lacks":    {file, Source{}, true},
+		"a directory that this one lacks":   {directory, Source{Fill: presumed}, false},
+		"a file that was out of reach once": {directory, Source{Type: SourceFile}, true},
+	} {
+		view, goal := viewOf(t, test.deployed), goalOf(t, directory)
+		if test.deployed != "" {
+			view.Status.Volumes = []api.VolumeStatus{{Name: "db-0"}}
+		}
+		goal.Workloads[0].Sources = map[string]Source{"data": test.source}
+
+		if got := Make(view, goal).Steps[0].Spec.Volumes[0].IsFile; got != test.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}

@@ -35,6 +35,7 @@ type Fill struct {
 	err  error // from Scan or Refuse
 
 	isAttached bool // the directory is the volume itself
+	wasFile    bool // from TypeOnHost
 }
 
 // Refuse takes the place of Scan for a path that must not be read. err becomes the result if the volume needs data. isAttached is set

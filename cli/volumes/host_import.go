@@ -18,6 +18,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
@@ -37,9 +38,11 @@ type Import struct {
 
 // The lines with which the CLI of a host addresses the operator's. All others are messages for the operator.
 const (
-	lineMissing = "colloid-import: missing"
-	lineSign    = "colloid-import: sign"
-	lineSize    = "colloid-import: size" // followed by the fields of treeSize
+	linePrefix  = "colloid-import: "
+	lineMissing = linePrefix + "missing"
+	lineFile    = linePrefix + "file"
+	lineSign    = linePrefix + "sign"
+	lineSize    = linePrefix + "size" // followed by the fields of treeSize
 )
 
 // CheckImports returns the reasons why new volumes could not be filled from the paths of a host.
@@ -73,8 +76,11 @@ func (f *Fill) findSource(ctx context.Context, s *client.Session) (*client.Sessi
 			return nil, err
 		}
 
-		exists, err := f.existsOn(ctx, host)
-		if err != nil || exists {
+		found, err := f.typeOn(ctx, host)
+		if err == nil && found == plan.SourceFile && !f.wasFile {
+			return nil, fmt.Errorf("%s is a file, which it was not when the deploy began\n  Deploy again.", f.Directory)
+		}
+		if err != nil || found != plan.SourceUnseen {
 			return host, err
 		}
 	}
@@ -112,17 +118,43 @@ func sessionOn(s *client.Session, name string) (*client.Session, error) {
 	return nil, fmt.Errorf("cannot import from %s, because it is down or not in the current context\n  List the contexts and their hosts with `colloid context ls`.", name)
 }
 
-func (f *Fill) existsOn(ctx context.Context, host *client.Session) (exists bool, err error) {
-	if _, isRemote := host.Destination(); !isRemote {
-		return f.existsHere()
+// TypeOnHost looks at the fill's path on the host from which it is imported. It reports no error, because only a new volume
+// needs that path; see [Filler.CheckImports].
+func (f *Fill) TypeOnHost(ctx context.Context, s *client.Session) plan.SourceType {
+	if f.Import.Host == "" {
+		return plan.SourceUnseen
 	}
 
-	exists = true
-	err = f.runOn(ctx, host, []string{"--check"}, func(line string) error {
-		exists = exists && line != lineMissing
+	host, err := sessionOn(s, f.Import.Host)
+	if err != nil {
+		return plan.SourceUnseen
+	}
+
+	found, err := f.typeOn(ctx, host)
+	if err != nil {
+		return plan.SourceUnseen
+	}
+
+	f.wasFile = found == plan.SourceFile
+	return found
+}
+
+func (f *Fill) typeOn(ctx context.Context, host *client.Session) (plan.SourceType, error) {
+	if _, isRemote := host.Destination(); !isRemote {
+		return f.typeHere()
+	}
+
+	found := plan.SourceDirectory
+	err := f.runOn(ctx, host, []string{"--check"}, func(line string) error {
+		switch line {
+		case lineMissing:
+			found = plan.SourceUnseen
+		case lineFile:
+			found = plan.SourceFile
+		}
 		return nil
 	})
-	return exists, err
+	return found, err
 }
 
 // measureOnHost returns the size of the path, or zero if nothing would be copied.
@@ -163,13 +195,16 @@ func (f *Fill) measureHere(say func(format string, arguments ...any)) (treeSize,
 	return tree.review(say), nil
 }
 
-// existsHere looks for the path on this host, and returns an error if it may not be imported.
-func (f *Fill) existsHere() (bool, error) {
-	_, err := f.openHere("")
+// typeHere looks for the path on this host, and returns an error if it may not be imported.
+func (f *Fill) typeHere() (plan.SourceType, error) {
+	data, err := f.openHere("")
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
+		return plan.SourceUnseen, nil
 	}
-	return err == nil, err
+	if err != nil {
+		return plan.SourceUnseen, err
+	}
+	return plan.TypeOf(data.Info()), nil
 }
 
 // openHere opens the path on this host. state is the cell's state directory, or "" for the default.
@@ -184,8 +219,9 @@ func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, 
 		flags = append(flags, "--allow-path="+f.Directory)
 	}
 
+	group := cmp.Or(f.Group, "unplanned") // a look at the path comes before the plan, and needs no group
 	destination, _ := host.Destination()
-	process, err := host.App.Reach(destination).Start(append([]string{"sh", "-c", asRoot, "sh", "colloid", "volumes", "fill", f.Group, f.Volume, f.Directory}, flags...)...)
+	process, err := host.App.Reach(destination).Start(append([]string{"sh", "-c", asRoot, "sh", "colloid", "volumes", "fill", group, f.Volume, f.Directory}, flags...)...)
 	if err != nil {
 		return err
 	}
@@ -199,7 +235,7 @@ func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, 
 
 	lines := bufio.NewScanner(process)
 	for lines.Scan() {
-		if line := lines.Text(); line != lineMissing && line != lineSign && !strings.HasPrefix(line, lineSize) {
+		if line := lines.Text(); !strings.HasPrefix(line, linePrefix) {
 			host.App.TalkOnce("%s%s", prefix, output.Printable(line))
 		} else if err := each(line); err != nil {
 			return err
@@ -302,14 +338,18 @@ func (c *Client) fillEmpty(f *Fill) error {
 	return err
 }
 
-// CheckHere tells the operator's CLI, which has started this one on a host, whether the path is missing.
+// CheckHere tells the operator's CLI, which has started this one on a host, whether the path is missing or a file.
 func (f *Fill) CheckHere(a *client.App) error {
-	exists, err := f.existsHere()
+	found, err := f.typeHere()
 	if err != nil {
 		return exit.Errorf(exit.Failed, "%w", err)
 	}
-	if !exists {
+
+	switch found {
+	case plan.SourceUnseen:
 		a.Data(lineMissing)
+	case plan.SourceFile:
+		a.Data(lineFile)
 	}
 	return nil
 }
@@ -327,7 +367,7 @@ func (f *Fill) MeasureHere(a *client.App) error {
 
 // RunHere fills the volume from a path of this host, on behalf of the operator's CLI. With isEarly, it makes only early passes.
 func (f *Fill) RunHere(ctx context.Context, a *client.App, timeout time.Duration, isEarly bool) error {
-	if _, err := f.existsHere(); err != nil {
+	if _, err := f.typeHere(); err != nil {
 		return exit.Errorf(exit.Failed, "%w", err)
 	}
 

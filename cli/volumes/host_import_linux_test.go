@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/cli/filetree"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 )
@@ -21,13 +22,13 @@ func TestImportOfASensitivePathNeedsConfirmation(t *testing.T) {
 
 	for name, mayBeAllowed := range map[string]bool{directory + "/.ssh": true, directory + "/config": isRoot, "/etc": false, "/var": false} {
 		f := Fill{Fill: workload.Fill{Directory: name}}
-		if _, err := f.existsHere(); err == nil {
+		if _, err := f.typeHere(); err == nil {
 			t.Errorf("%s is imported without a question", name)
 		}
 
 		f.Import.Allowed = []string{name}
-		if exists, err := f.existsHere(); exists != mayBeAllowed {
-			t.Errorf("%s with --allow-path: %t, %v", name, exists, err)
+		if found, err := f.typeHere(); (found == plan.SourceDirectory) != mayBeAllowed {
+			t.Errorf("%s with --allow-path: %v, %v", name, found, err)
 		}
 	}
 }
@@ -40,7 +41,7 @@ func TestImportFollowsNoLinkOfAContainer(t *testing.T) {
 
 	for _, name := range []string{blog + "/uploads", blog + "/uploads/2026"} {
 		f := Fill{Fill: workload.Fill{Directory: name}, Import: Import{Allowed: []string{name}}}
-		if _, err := f.existsHere(); err == nil {
+		if _, err := f.typeHere(); err == nil {
 			t.Errorf("%s is imported", name)
 		}
 	}

@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -143,7 +144,7 @@ func (d *draft) addNote(format string, arguments ...any) {
 }
 
 // complete adds what the planner cannot find out: the digests of the images, and the content of the directories that fill volumes.
-func (f fileFlags) complete(s *client.Session, all []draft) (goal plan.Goal, sources deploy.Sources, err error) {
+func (f fileFlags) complete(ctx context.Context, s *client.Session, all []draft) (goal plan.Goal, sources deploy.Sources, err error) {
 	var bases []string
 	for i := range all {
 		all[i].pull = (all[i].pull || f.pull) && !f.neverPulls
@@ -165,7 +166,7 @@ func (f fileFlags) complete(s *client.Session, all []draft) (goal plan.Goal, sou
 	sources = deploy.Sources{}
 	for _, d := range all {
 		d.AwaitsImport = f.awaitImport
-		if err := f.scanSources(s.App, &d, sources); err != nil {
+		if err := f.scanSources(ctx, s, &d, sources); err != nil {
 			return goal, nil, exit.Rejected(fmt.Sprintf("%s: %s: %v", d.Place, d.Name(), err))
 		}
 		goal.Workloads = append(goal.Workloads, d.Desired)
@@ -174,7 +175,7 @@ func (f fileFlags) complete(s *client.Session, all []draft) (goal plan.Goal, sou
 }
 
 // scanSources reads the directories that fill the workload's volumes, unless scanned has them already.
-func (f fileFlags) scanSources(a *client.App, d *draft, scanned deploy.Sources) (err error) {
+func (f fileFlags) scanSources(ctx context.Context, s *client.Session, d *draft, scanned deploy.Sources) (err error) {
 	if d.AwaitsImport {
 		return nil
 	}
@@ -183,7 +184,7 @@ func (f fileFlags) scanSources(a *client.App, d *draft, scanned deploy.Sources) 
 		fill := scanned[source.Fill]
 		if fill == nil {
 			fill = &volumes.Fill{Fill: source.Fill, Import: f.imports}
-			source.Err, err = f.scan(a, fill, d.files)
+			source.Err, err = f.scan(s.App, fill, d.files)
 			if err != nil {
 				return err
 			}
@@ -193,6 +194,9 @@ func (f fileFlags) scanSources(a *client.App, d *draft, scanned deploy.Sources) 
 			return source.Err
 		}
 
+		if fill.IsOnHost {
+			source.Type = fill.TypeOnHost(ctx, s)
+		}
 		source.IsMissing = fill.IsMissing()
 		d.Sources[name] = source
 	}
@@ -351,8 +355,11 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (draft, err
 			return d, fmt.Errorf("%s: volume %s: %w", d.Place, fill.Volume, err)
 		}
 
-		info, err := os.Stat(fill.Directory)
-		d.Sources[fill.Volume] = plan.Source{Fill: fill, IsLocalFile: err == nil && !info.IsDir()}
+		source := plan.Source{Fill: fill}
+		if info, err := os.Stat(fill.Directory); err == nil {
+			source.Type = plan.TypeOf(info)
+		}
+		d.Sources[fill.Volume] = source
 	}
 
 	if err := fillDigest(a, &d, !a.IsRemote() && !f.selfContained); err != nil {

@@ -359,7 +359,7 @@ func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*
 		}
 	}
 
-	goal, sources, err := f.files.complete(s, all)
+	goal, sources, err := f.files.complete(ctx, s, all)
 	if err != nil {
 		return nil, err
 	}

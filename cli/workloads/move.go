@@ -99,7 +99,7 @@ func (f *upFlags) runMove(ctx context.Context, a *client.App, m *move.Move, proj
 	}
 
 	return a.With(func(s *client.Session) error {
-		goal, _, err := f.files.complete(s, all)
+		goal, _, err := f.files.complete(ctx, s, all)
 		if err != nil {
 			return err
 		}

@@ -118,7 +118,7 @@ func (f resolveFlags) resolveFromFile(ctx context.Context, s *client.Session, en
 		return exit.Errorf(exit.Usage, "%q has no block for %s", f.file, name)
 	}
 
-	goal, sources, err := files.complete(s, all)
+	goal, sources, err := files.complete(ctx, s, all)
 	if err != nil {
 		return err
 	}

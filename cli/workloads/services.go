@@ -130,7 +130,7 @@ func needsMoreThanAStart(services []workload.Block, dependency string) bool {
 func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) error {
 	defer redirectOutput(s.App, s.App.Errors)() // standard output belongs to the job
 
-	f.warnOfDependencies(s)
+	f.warnOfDependencies(ctx, s)
 	if len(f.stopped) > 0 {
 		if _, err := deploy.Commit(ctx, s, plan.Goal{Edits: plan.Edits(plan.Resume, f.stopped)}, deploy.Flags{}); err != nil {
 			return err
@@ -152,7 +152,7 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 		return err
 	}
 
-	goal, sources, err := fileFlags{neverPulls: f.files.neverPulls}.complete(s, all)
+	goal, sources, err := fileFlags{neverPulls: f.files.neverPulls}.complete(ctx, s, all)
 	if err != nil {
 		return err
 	}
@@ -167,13 +167,13 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 
 // warnOfDependencies names the deployed dependencies that Docker Compose would replace, or run again, before a one-off job. They
 // stay as they are, because a cron job's `run` must not undo a rollback.
-func (f *jobFlags) warnOfDependencies(s *client.Session) {
+func (f *jobFlags) warnOfDependencies(ctx context.Context, s *client.Session) {
 	if len(f.deployed) == 0 {
 		return
 	}
 
 	const remedy = "\n  To update a dependency before the job, run `colloid up -d SERVICE`."
-	steps, err := f.planDependencies(s)
+	steps, err := f.planDependencies(ctx, s)
 	if err != nil {
 		s.App.Talk("warning: the job's dependencies keep their deployed versions, which may differ from the Compose file" + remedy)
 		return
@@ -189,13 +189,13 @@ func (f *jobFlags) warnOfDependencies(s *client.Session) {
 }
 
 // planDependencies returns what `up` would do to the deployed dependencies. It pulls no image, and writes nothing.
-func (f *jobFlags) planDependencies(s *client.Session) ([]*plan.Step, error) {
+func (f *jobFlags) planDependencies(ctx context.Context, s *client.Session) ([]*plan.Step, error) {
 	all, err := f.project.prepare(s.App, f.files, f.deployed)
 	if err != nil {
 		return nil, err
 	}
 
-	goal, _, err := fileFlags{neverPulls: true}.complete(s, all)
+	goal, _, err := fileFlags{neverPulls: true}.complete(ctx, s, all)
 	if err != nil {
 		return nil, err
 	}

@@ -133,4 +133,5 @@ var rareSpecs = []string{
 	`spread app { image a; unset_env MODE; depends_on cache healthy required=false }`,
 	`stateful tv { image a; project tv; volume config /config subpath=a; dropped SYS_ADMIN; mount /nas/tv /tv share=/nas }`,
 	`spread proxy { image a; port 443:8443; proxy_protocol true }`,
+	`stateful notes { image a; volume notes /notes.db file=true }`,
 }

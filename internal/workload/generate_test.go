@@ -193,7 +193,7 @@ func drawWords(t *rapid.T, s *Spec) {
 			rapid.Uint16Range(0, VolumeEveryMax).Draw(t, "every"), rapid.Uint8().Draw(t, "keep"),
 			rapid.Uint32Range(0, VolumeFreezeMax).Draw(t, "freeze"), rapid.Uint32Range(0, 1<<20).Draw(t, "size"),
 			rapid.Uint16Range(0, VolumeHistoryMax).Draw(t, "history"), false,
-		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, false, 0, false, ""}
+		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, false, 0, false, "", false}
 	}))
 	if len(s.Volumes) > 0 && rapid.Bool().Draw(t, "shared") {
 		s.Group = anyName.Draw(t, "group")

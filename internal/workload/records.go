@@ -123,6 +123,7 @@ var recordCodecs = []recordCodec{
 	textRecord(0xe1, func(s *Spec) *string { return &s.HostNetwork }),
 	{0xe2, encodePortRanges, decodePortRange},
 	{0xe3, encodeAwaitedData, decodeAwaitedData},
+	{0xe4, encodeFileVolumes, decodeFileVolume},
 	listRecord(0xe8, func(s *Spec) *[]string { return &s.Container.DNS }),
 	listRecord(0xe9, func(s *Spec) *[]string { return &s.Container.DNSSearch }),
 	listRecord(0xea, func(s *Spec) *[]string { return &s.Container.ExtraHosts }),

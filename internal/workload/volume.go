@@ -23,11 +23,12 @@ type Volume struct {
 	OnlyImport bool
 	// Subpath is the directory or file of the volume that is mounted in place of the whole, or "".
 	Subpath string
+	// IsFile is set if the volume stands for one file, which it keeps under the name [SingleFile].
+	IsFile bool
 }
 
-// SingleFile is the only entry of a volume that stands for one file. Containers mount that entry in place of the volume.
-// The spec does not record this, because only the machine that fills the volume can see the file. The name means nothing in
-// a volume that was never filled, or that has other entries.
+// SingleFile is the only entry of a volume with [Volume.IsFile]. Containers mount that entry in place of the volume.
+// The name means nothing in any other volume, because a container may have made it.
 const SingleFile = ".colloid-file"
 
 // Fill names a directory or a file that becomes the first content of a volume. The caller must copy them, because
@@ -160,8 +161,8 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 
 	if fill.Directory != "" {
 		r.fills = append(r.fills, fill)
-	} else if fill.IsFile {
-		r.fail(s.Position, "file=true describes the source of a volume; add from= or import=")
+	} else {
+		v.IsFile = fill.IsFile // with a source, "colloid apply" decides
 	}
 	r.spec.Volumes = append(r.spec.Volumes, v)
 }
@@ -203,6 +204,9 @@ func (v Volume) words() []string {
 	}
 	if v.Subpath != "" {
 		words = append(words, syntax.Quote("subpath="+v.Subpath))
+	}
+	if v.IsFile {
+		words = append(words, "file=true")
 	}
 
 	if v.OnlyImport {
@@ -285,6 +289,18 @@ func encodeNoCopy(w *tlvWriter, kind byte, s *Spec) {
 func decodeNoCopy(r *reader, s *Spec) {
 	if i := int(r.byte()); i < len(s.Volumes) {
 		s.Volumes[i].NoCopy = true
+	}
+}
+
+func encodeFileVolumes(w *tlvWriter, kind byte, s *Spec) {
+	for i, v := range s.Volumes {
+		w.putIf(v.IsFile, kind, byte(i))
+	}
+}
+
+func decodeFileVolume(r *reader, s *Spec) {
+	if i := int(r.byte()); i < len(s.Volumes) {
+		s.Volumes[i].IsFile = true
 	}
 }
 

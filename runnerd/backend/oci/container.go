@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -213,8 +214,9 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 
 // partOf returns the path to mount for a volume's directory. It creates a missing subpath, which belongs to owner.
 func partOf(volume string, v workload.Volume, owner uint32) (string, error) {
-	if v.AwaitData > 0 && hasOnlySingleFile(volume) {
-		return filepath.Join(volume, workload.SingleFile), nil
+	// An import may have put a directory in place of the file.
+	if file := filepath.Join(volume, workload.SingleFile); v.IsFile && isRegular(file) {
+		return file, nil
 	}
 	if v.Subpath == "" {
 		return volume, nil
@@ -230,16 +232,9 @@ func partOf(volume string, v workload.Volume, owner uint32) (string, error) {
 	return part, nil
 }
 
-// hasOnlySingleFile tells a volume that stands for a file from a directory in which a container has used that name.
-func hasOnlySingleFile(volume string) bool {
-	directory, err := openDirectory(volume)
-	if err != nil {
-		return false
-	}
-	defer directory.Close()
-
-	entries, _ := directory.ReadDir(2) // an unreadable directory has none
-	return len(entries) == 1 && entries[0].Name() == workload.SingleFile && entries[0].Type().IsRegular()
+func isRegular(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.Mode().IsRegular()
 }
 
 // withoutCovered removes the nested mounts of the host that another mount of the container hides.

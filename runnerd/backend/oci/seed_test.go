@@ -95,24 +95,19 @@ func TestSeedingDoesNotHoldUpAnotherVolume(t *testing.T) {
 }
 
 func TestAContainerCannotTurnItsVolumeIntoAFile(t *testing.T) {
-	for name, c := range map[string]struct {
-		files     []string
-		awaitData uint16
-		want      string
-	}{
-		"a filled file":      {[]string{workload.SingleFile}, 1, workload.SingleFile},
-		"a filled directory": {[]string{workload.SingleFile, "table"}, 1, ""},
-		"a named volume":     {[]string{workload.SingleFile}, 0, ""},
-	} {
-		volume := t.TempDir()
-		for _, file := range c.files {
-			if err := os.WriteFile(filepath.Join(volume, file), nil, 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
+	directory := t.TempDir()
+	if err := os.WriteFile(filepath.Join(directory, workload.SingleFile), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
 
-		if got, err := partOf(volume, workload.Volume{AwaitData: c.awaitData}, 0); got != filepath.Join(volume, c.want) {
-			t.Errorf("%s: the container gets %s, %v", name, got, err)
+	for volume, want := range map[workload.Volume]string{
+		{IsFile: true, AwaitData: 1}: workload.SingleFile,
+		{IsFile: true}:               workload.SingleFile,
+		{AwaitData: 1}:               "",
+		{}:                           "",
+	} {
+		if got, err := partOf(directory, volume, 0); got != filepath.Join(directory, want) {
+			t.Errorf("%+v: the container gets %s, %v", volume, got, err)
 		}
 	}
 }
