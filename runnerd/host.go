@@ -87,7 +87,8 @@ func (s *Supervisor) degradations() []string {
 func (s *Supervisor) hostAlarms() []api.Alarm {
 	var alarms []api.Alarm
 	if s.cleaner.IsDiskFull() {
-		hint := "Free some space on that disk, or enlarge the disk. `du -xh --max-depth=3 / | sort -h` on the host shows the largest directories."
+		hint := "Free some space on that disk, or enlarge the disk. `du -xh --max-depth=3 / | sort -h` on the host shows the largest directories. " +
+			"If `df -i` shows no free inodes, add `--inodes` to that `du`."
 		if len(s.fileAlarms) > 0 {
 			hint = s.fileAlarms[0].Hint
 		}

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"slices"
 	"strings"
 
 	"colloid.net/internal/cmdline"
@@ -11,7 +12,8 @@ const reasonMax = 400
 
 // Shorten returns reason as one line of about reasonMax bytes of valid UTF-8, which protobuf requires.
 func Shorten(reason string) string {
-	reason = cmdline.JoinRemedy(reason)
+	causes := strings.Split(cmdline.JoinRemedy(reason), "\n") // errors.Join writes one on each line
+	reason = strings.Join(slices.Compact(causes), "; ")
 	if len(reason) > reasonMax {
 		reason = reason[:reasonMax] + "..."
 	}

@@ -258,9 +258,11 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 		return err
 	}
 
-	// An export or a backup is most urgent when the disk has no room for a directory. Each view tries again, and reports a failure.
-	_ = os.MkdirAll(mountPoint(directory+viewSuffix), 0o700)
-	_ = os.MkdirAll(mountPoint(d.snapshotView(0)), 0o700)
+	// An export or a backup is most urgent when the disk has no block or inode left. Each view tries again, and reports a failure.
+	for _, view := range []string{directory + viewSuffix, d.snapshotView(0)} {
+		_ = os.MkdirAll(mountPoint(view), 0o700)
+		_ = os.WriteFile(filepath.Join(view, fileLock), nil, 0o600)
+	}
 
 	output, err := os.OpenFile(filepath.Join(directory, "holder.log"), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
