@@ -34,7 +34,9 @@ func openScratch(directory string) (scratchFile, error) {
 	}
 	if diskRoom() > scratchMemoryMax {
 		onDisk, err := os.OpenFile(directory, os.O_RDWR|unix.O_TMPFILE, 0o600)
-		return scratchFile{file: file{File: onDisk}, room: diskRoom}, err
+		if !errors.Is(err, unix.ENOSPC) { // the disk may lack inodes
+			return scratchFile{file: file{File: onDisk}, room: diskRoom}, err
+		}
 	}
 
 	fd, err := unix.MemfdCreate("view", unix.MFD_CLOEXEC)

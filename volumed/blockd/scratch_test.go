@@ -13,9 +13,10 @@ import (
 
 func TestAViewNeitherFillsADiskNorNeedsOne(t *testing.T) {
 	testenv.Needs(t, testenv.Mounts)
-	for _, size := range []string{"1m", "80m"} {
+	for _, c := range []struct{ size, inodes string }{{"1m", "9"}, {"80m", "9"}, {"80m", "1"}} {
 		config, openErr := unix.Fsopen("tmpfs", unix.FSOPEN_CLOEXEC)
-		configErr := errors.Join(unix.FsconfigSetString(config, "size", size), unix.FsconfigCreate(config))
+		configErr := errors.Join(unix.FsconfigSetString(config, "size", c.size), unix.FsconfigSetString(config, "nr_inodes", c.inodes),
+			unix.FsconfigCreate(config))
 		mount, mountErr := unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, 0)
 		directory := fmt.Sprint("/proc/self/fd/", mount)
 		scratch, err := openScratch(directory)
@@ -32,7 +33,7 @@ func TestAViewNeitherFillsADiskNorNeedsOne(t *testing.T) {
 		disk, err := diskbudget.Measure(directory)
 		isBounded := written >= scratchMemoryMax/2 && written < 2*scratchMemoryMax
 		if err != nil || !isBounded || disk.Room(diskbudget.Views) < 0 {
-			t.Errorf("on a disk of %s, the view took %d bytes and left %+v: %v", size, written, disk, err)
+			t.Errorf("on a disk of %+v, the view took %d bytes and left %+v: %v", c, written, disk, err)
 		}
 
 		scratch.Close()
