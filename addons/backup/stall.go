@@ -22,9 +22,10 @@ var idleTimeout = 2 * time.Minute
 const (
 	// idleChecks is the number of checks in idleTimeout. Counting them, and not the time, ignores a suspension of the host.
 	idleChecks = 24
-	// Less than progressBytes and progressTicks is no progress, but an attempt to connect, or the renewal of a lock.
+	// Less than progressBytes and progressCPU in idleTimeout is no progress, but an attempt to connect, or the renewal of a lock.
 	progressBytes = 64 << 10
-	progressTicks = 200 // of CPU time, at 100 a second
+	progressCPU   = 1.0 / 60              // of one CPU
+	tick          = 10 * time.Millisecond // the unit of CPU time in /proc
 )
 
 // activity is the work of a process so far.
@@ -60,6 +61,8 @@ func activityOf(pid int) (a activity, err error) {
 // watchActivity calls cancel once a process has made no progress for idleTimeout. The time does not count while isHeldUp reports that
 // it waits for this process. It returns when ctx ends.
 func watchActivity(ctx context.Context, pid int, isHeldUp func() bool, cancel context.CancelCauseFunc) {
+	progressTicks := uint64(progressCPU * float64(idleTimeout/tick))
+
 	var last activity
 	for idle := 0; idle < idleChecks; idle++ {
 		sleep(ctx, idleTimeout/idleChecks)

@@ -84,7 +84,8 @@ type unit struct {
 	shared        sharedFiles
 	isMaintaining atomic.Bool
 	acceptMutex   sync.Mutex // see awaitRequest
-	listMutex     sync.Mutex // allows one listing at a time
+	listMutex     sync.Mutex // allows one listing at a time, and guards lastStall
+	lastStall     stall
 	verifyMutex   sync.Mutex // allows one api.BackupVerify at a time
 
 	waiters            atomic.Int32 // requests for a backup that have no result yet
@@ -267,14 +268,30 @@ func (u *unit) execute(ctx context.Context, o order) {
 	}()
 }
 
+// stall is the end of a listing that the destination did not answer.
+type stall struct {
+	at  time.Time
+	err error
+}
+
 // list reads the catalog, and updates the schedule from it.
 func (u *unit) list(ctx context.Context) (catalog, error) {
+	asked := time.Now()
 	u.listMutex.Lock()
 	defer u.listMutex.Unlock()
 
+	// Otherwise each caller in the queue would add a timeout of its own to the wait of the next.
+	if u.lastStall.at.After(asked) {
+		return nil, u.lastStall.err
+	}
+
+	began := time.Now()
 	c, err := u.repository.list(ctx)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
+	}
+	if err != nil && time.Since(began) >= idleTimeout {
+		u.lastStall = stall{time.Now(), err}
 	}
 
 	u.update(func(s *schedule, now time.Time) { err = s.listed(c, err, now) })
