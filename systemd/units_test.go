@@ -124,7 +124,11 @@ func TestHelpersSeeOnlyListedFiles(t *testing.T) {
 
 		overridesModes := slices.Contains(values(t, unit, "AmbientCapabilities"), "CAP_DAC_OVERRIDE")
 		for _, path := range append(values(t, unit, "BindPaths"), values(t, unit, "BindReadOnlyPaths")...) {
-			path = strings.TrimPrefix(path, "-")
+			path, _, _ = strings.Cut(strings.TrimPrefix(path, "-"), ":")
+			if unit == "colloid-meshd.service" && path == "/run" { // no live directory can be there
+				continue
+			}
+
 			hasSecrets := path == "/etc" || path == paths.SystemConfigDirectory
 			if slices.Contains(shared, path) || (hasSecrets && overridesModes) {
 				t.Errorf("%s sees all of %s", unit, path)

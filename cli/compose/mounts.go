@@ -417,7 +417,8 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 	case p.ruleOf(top).meaning == meansReplicate:
 		s.note(m.Target, "%s is the volume %s\n  The volume is filled from that path only once, and nothing is written back.", source, name)
 	default:
-		s.note(m.Target, "%s is the volume %s at %s\n  The volume is filled from that directory only once, and nothing is written back.\n"+
+		s.note(m.Target, "%s is the volume %s at %s\n  The volume is filled from that directory only once. "+
+			"Unless the directory is attached, nothing is written back.\n"+
 			"  If the directory is missing, the volume is filled from the image.", source, name, m.Target)
 	}
 

@@ -56,6 +56,11 @@ func serviceProgram(a *client.App, flags *pflag.FlagSet) (p launcher.Program, er
 		a.Cell.TokenFile = credential
 	}
 
+	if _, err := os.Stat(a.Cell.TokenFile); !standard && errors.Is(err, os.ErrNotExist) {
+		return p, errors.New("join-token-file " + a.Cell.TokenFile + " is missing, or outside the directories that meshd sees; move it to " +
+			filepath.Join(a.Cell.Config, tokenName) + ", and remove that setting")
+	}
+
 	o := launcher.Options{Directory: paths.SystemDirectory, RunDirectory: paths.SystemRunDirectory}
 	p, err = meshdProgram(a, o)
 	if err != nil {

@@ -280,7 +280,9 @@ type request struct {
 // response is the result of root's half.
 type response struct {
 	Original string `json:"original,omitempty"` // where the previous directory is, relative to the project
-	Error    string `json:"error,omitempty"`
+	// Disarmed has the files, relative to the directory, whose privileges the copy lacks.
+	Disarmed []string `json:"disarmed,omitempty"`
+	Error    string   `json:"error,omitempty"`
 }
 
 func (r request) send(ctx context.Context, a *client.App) (done response, err error) {
@@ -304,11 +306,11 @@ func (r request) send(ctx context.Context, a *client.App) (done response, err er
 }
 
 func (r request) answer(ctx context.Context, a *client.App) response {
-	original, err := r.perform(ctx, a)
+	done, err := r.perform(ctx, a)
 	if err != nil {
 		return response{Error: err.Error()}
 	}
-	return response{Original: original}
+	return done
 }
 
 const rootCommandName = "change-directory"

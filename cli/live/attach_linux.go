@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
 	"colloid.net/internal/workload/syntax"
@@ -130,6 +131,16 @@ func (h *host) checkOriginal() error {
 	if near := livedir.Near(h.table, h.Path); near != "" {
 		return fmt.Errorf("it overlaps the live directory %s", near)
 	}
+
+	// The directory in a renamed project would look like a leftover copy, and deleting it would delete the data.
+	for _, m := range livedir.Volumes(h.table) {
+		if m.Root == "/"+h.Volume {
+			return fmt.Errorf("volume %s is still live at %s, so deleting the files there would delete its data\n"+
+				"  First run `%s`, which keeps the data in the volume.",
+				h.Volume, m.Point, cmdline.Format("colloid volumes detach --no-data %s", m.Point))
+		}
+	}
+
 	if err := checkMounts(h.table, h.Path); err != nil {
 		return err
 	}

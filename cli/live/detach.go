@@ -18,6 +18,9 @@ import (
 	"colloid.net/ipc/api"
 )
 
+// disarmedShown limits the files that a warning names.
+const disarmedShown = 10
+
 func detachCommand(a *client.App) *cobra.Command {
 	var noData bool
 	command := &cobra.Command{
@@ -115,7 +118,8 @@ func checkStopped(s *client.Session, selected livedir.List) error {
 
 func detach(ctx context.Context, a *client.App, selected livedir.List, noData bool) error {
 	for _, d := range selected {
-		if _, err := (request{Directory: d, Detaches: true, NoData: noData}).send(ctx, a); err != nil {
+		done, err := request{Directory: d, Detaches: true, NoData: noData}.send(ctx, a)
+		if err != nil {
 			return exit.Wrap("detach "+d.Path, err)
 		}
 
@@ -126,6 +130,10 @@ func detach(ctx context.Context, a *client.App, selected livedir.List, noData bo
 		}
 
 		a.Data("%s is an ordinary directory, with the current files", d.Path)
+		if count := len(done.Disarmed); count > 0 {
+			a.Talk("warning: the copy has no set-ID bits, file capabilities or devices, which affects %d of its files: %q\n"+
+				"  They could make a local user root. The volume still has them.", count, done.Disarmed[:min(count, disarmedShown)])
+		}
 		a.TalkOnce("note: if Colloid starts the services again, they use the volume, and the directory becomes stale")
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -17,49 +18,49 @@ import (
 )
 
 // detach is root's half of `colloid volumes detach`. The entry goes last, because a placeholder without one would lose its guard.
-func (h *host) detach() error {
-	var err error
+// It returns response.Disarmed.
+func (h *host) detach() (disarmed []string, err error) {
 	layer, mount := livedir.LayerAt(h.table, h.Path)
 
 	switch {
 	case layer == livedir.Foreign:
-		return errors.New("something else is mounted there\n  Unmount that first.")
+		return nil, errors.New("something else is mounted there\n  Unmount that first.")
 	case h.NoData && h.hasPlaceholder():
 		err = removePlaceholder(h.Path)
 	case h.NoData:
 	case layer == livedir.Volume:
-		err = h.copyOut(mount)
+		disarmed, err = h.copyOut(mount)
 	case h.hasPlaceholder():
-		return errors.New("the directory is locked, because this host has not mounted its volume\n  See `colloid status`.")
+		return nil, errors.New("the directory is locked, because this host has not mounted its volume\n  See `colloid status`.")
 	default:
-		return errors.New("the directory has been moved or replaced\n" +
+		return nil, errors.New("the directory has been moved or replaced\n" +
 			"  If the project has moved, run `colloid volumes attach` there. To leave the path as it is, add --no-data.")
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
 
-	return h.writeList(h.list.Without(func(d livedir.Directory) bool { return d.Path == h.Path }))
+	return disarmed, h.writeList(h.list.Without(func(d livedir.Directory) bool { return d.Path == h.Path }))
 }
 
 // copyOut replaces the live directory with a copy of its files.
-func (h *host) copyOut(mount hostaccess.Mount) (err error) {
+func (h *host) copyOut(mount hostaccess.Mount) (disarmed []string, err error) {
 	if err := checkUnused(h.Path); err != nil {
-		return err
+		return nil, err
 	}
 	if below := h.table.Below(h.Path); len(below) > 0 {
-		return fmt.Errorf("something is mounted on %s\n  Unmount that first.", below[0].Point)
+		return nil, fmt.Errorf("something is mounted on %s\n  Unmount that first.", below[0].Point)
 	}
 
 	source, err := livedir.Open(h.Path)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer source.Close()
 
 	// A cron job's write must fail, and not go to the volume after its file has been copied.
 	if err := setReadOnly(source, true); err != nil {
-		return fmt.Errorf("a process is writing there: %w", err)
+		return nil, fmt.Errorf("a process is writing there: %w", err)
 	}
 	defer func() {
 		if err != nil {
@@ -69,29 +70,118 @@ func (h *host) copyOut(mount hostaccess.Mount) (err error) {
 
 	sibling, err := openEntry(filepath.Join(filepath.Dir(h.Path), "."+filepath.Base(h.Path)+".colloid-copy"))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer sibling.parent.Close()
 
 	_ = os.RemoveAll(sibling.pinned())                    // left by an interrupted command; the copy reports a failure
-	defer func() { _ = os.RemoveAll(sibling.pinned()) }() // it is gone after a success
+	defer func() { _ = os.RemoveAll(sibling.pinned()) }() // it is empty after a success
 
-	if err := h.copyFiles(source, sibling); err != nil {
-		return err
+	// No other user may reach the copy before it is disarmed.
+	if err := unix.Mkdirat(sibling.fd(), sibling.name, 0o700); err != nil {
+		return nil, &os.PathError{Op: "create", Path: sibling.path(), Err: err}
+	}
+	private, err := sibling.openPrivate()
+	if err != nil {
+		return nil, err
+	}
+	defer private.Close()
+
+	copied := entry{private, "files"}
+	if err := h.copyFiles(source, copied); err != nil {
+		return nil, err
+	}
+	disarmed, err = disarm(copied.pinned())
+	if err != nil {
+		return nil, err
+	}
+	if err := copied.syncParent(); err != nil {
+		return nil, err
 	}
 
 	// The files of a mount that has ended may be older than the volume's.
 	table, err := hostaccess.LocalMounts()
 	if _, now := livedir.LayerAt(table, h.Path); err != nil || now.ID != mount.ID || now.Device != mount.Device {
-		return errors.New("this host has lost the volume during the copy\n  Repeat the command.")
+		return nil, errors.New("this host has lost the volume during the copy\n  Repeat the command.")
 	}
 
-	return replacePlaceholder(h.Path, func(e entry) error {
-		return os.NewSyscallError("rename the copy", unix.Renameat(e.fd(), sibling.name, e.fd(), e.name))
+	return disarmed, replacePlaceholder(h.Path, func(e entry) error {
+		private, err := entry{e.parent, sibling.name}.openPrivate() // a rename needs both parents in one mount
+		if err != nil {
+			return err
+		}
+		defer private.Close()
+
+		return os.NewSyscallError("rename the copy", unix.Renameat(int(private.Fd()), copied.name, e.fd(), e.name))
 	})
 }
 
-// copyFiles copies a directory to a new one, durably. It fails if a file changes meanwhile.
+// openPrivate opens a directory that only root may enter. The project's owner could have exchanged it for another.
+func (e entry) openPrivate() (*os.File, error) {
+	directory, err := e.open()
+	if err != nil {
+		return nil, err
+	}
+
+	var status unix.Stat_t
+	if unix.Fstat(int(directory.Fd()), &status) != nil || status.Uid != 0 || status.Mode&0o077 != 0 {
+		directory.Close()
+		return nil, fmt.Errorf("%s has been replaced\n  Repeat the command.", e.path())
+	}
+	return directory, nil
+}
+
+// disarm removes from a private tree what the options nosuid and nodev have kept from taking effect: set-ID bits of files, file
+// capabilities and devices. A container or another host has chosen those, and they would make any local user root. disarm returns
+// the relative paths that it has changed.
+func disarm(top string) (changed []string, err error) {
+	err = filepath.WalkDir(top, func(path string, e fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		info, err := e.Info()
+		if err != nil {
+			return err
+		}
+
+		isChanged, err := disarmFile(path, info)
+		if isChanged {
+			changed = append(changed, strings.TrimPrefix(path, top+"/"))
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("remove privileges from the copy: %w", err)
+	}
+	return changed, nil
+}
+
+func disarmFile(path string, info fs.FileInfo) (isChanged bool, err error) {
+	const (
+		setID        = fs.ModeSetuid | fs.ModeSetgid
+		capabilities = "security.capability"
+	)
+
+	mode := info.Mode()
+	isWhiteout := mode&fs.ModeCharDevice != 0 && info.Sys().(*syscall.Stat_t).Rdev == 0 // overlayfs marks a deleted file in this way
+	switch {
+	case mode&fs.ModeDevice != 0 && !isWhiteout:
+		return true, os.Remove(path)
+	case !mode.IsRegular():
+		return false, nil
+	}
+
+	err = unix.Lremovexattr(path, capabilities)
+	if err != nil && !errors.Is(err, unix.ENODATA) && !errors.Is(err, unix.EOPNOTSUPP) {
+		return false, &os.PathError{Op: "removexattr", Path: path, Err: err}
+	}
+	if mode&setID != 0 {
+		return true, os.Chmod(path, mode&^setID)
+	}
+	return err == nil, nil
+}
+
+// copyFiles copies a directory to a new one. It fails if a file changes meanwhile.
 func (h *host) copyFiles(source *os.File, to entry) error {
 	before, err := survey(source)
 	if err != nil {
@@ -119,9 +209,6 @@ func (h *host) copyFiles(source *os.File, to entry) error {
 	command.ExtraFiles = []*os.File{source, target}
 	if _, err := outputOf(command); err != nil {
 		return fmt.Errorf("copy the files: %w", err)
-	}
-	if err := to.syncParent(); err != nil {
-		return err
 	}
 
 	after, err := survey(source)

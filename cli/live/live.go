@@ -40,7 +40,12 @@ func Read(a *client.App) (livedir.List, error) {
 func IsAttached(a *client.App, path, volume string) bool {
 	list, _ := Read(a) // `up` reports a broken list
 	d := list.At(filetree.ResolveNew(path))
-	return d != nil && d.Volume == volume
+	if d == nil || d.Volume != volume {
+		return false
+	}
+
+	table, _ := hostaccess.LocalMounts() // and a table that cannot be read
+	return livedir.Near(table, d.Path) == d.Path
 }
 
 // Candidate is a directory of a project that stands for one of its volumes.
@@ -188,6 +193,10 @@ func CheckSource(a *client.App, project *compose.Project, fill workload.Fill) (S
 	own := list.WithVolume(fill.Volume)
 
 	switch {
+	case own != nil && own.Path == path && near != path:
+		return Source{}, fmt.Errorf("the live directory %s has been moved or replaced, so that path lacks the services' files\n"+
+			"  Run `colloid volumes attach` here. To leave the path as it is, run `colloid volumes detach --no-data`.", path)
+
 	case own != nil && own.Path == path:
 		if project != nil && !project.WorksWithout(path) {
 			return Source{}, fmt.Errorf("%s is live, but %w\n"+

@@ -29,32 +29,34 @@ type host struct {
 	table hostaccess.Mounts
 }
 
-// perform carries out a request as root. It returns response.Original.
-func (r request) perform(ctx context.Context, a *client.App) (original string, err error) {
+// perform carries out a request as root.
+func (r request) perform(ctx context.Context, a *client.App) (done response, err error) {
 	lock, err := os.OpenFile(lockPath, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return "", err
+		return done, err
 	}
 	defer lock.Close()
 
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return "", errors.New("another command is attaching or detaching a directory\n  Wait for that command.")
+		return done, errors.New("another command is attaching or detaching a directory\n  Wait for that command.")
 	}
 
 	h := &host{request: r, ctx: ctx, app: a}
 	h.list, err = Read(a)
 	if err != nil {
-		return "", err
+		return done, err
 	}
 	h.table, err = hostaccess.LocalMounts()
 	if err != nil {
-		return "", err
+		return done, err
 	}
 
 	if r.Detaches {
-		return "", h.detach()
+		done.Disarmed, err = h.detach()
+	} else {
+		done.Original, err = h.attach()
 	}
-	return h.attach()
+	return done, err
 }
 
 // writeList replaces the list, and has the guards mounted at each boot for as long as it has entries.

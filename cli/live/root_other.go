@@ -9,6 +9,6 @@ import (
 	"colloid.net/cli/client"
 )
 
-func (request) perform(context.Context, *client.App) (string, error) {
-	return "", errors.New("only a Linux host can have live directories")
+func (request) perform(context.Context, *client.App) (response, error) {
+	return response{}, errors.New("only a Linux host can have live directories")
 }

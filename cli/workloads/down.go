@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
+	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 )
 
@@ -140,9 +141,9 @@ func namesOf(keys []string) string {
 }
 
 func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client.LocalProject) error {
-	var orphans []string
+	var members, orphans []string
 	err := a.With(func(s *client.Session) (err error) {
-		_, orphans, err = divide(s, project)
+		members, orphans, err = divide(s, project)
 		return err
 	})
 	if err != nil {
@@ -170,6 +171,15 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 		if err := a.Confirm(); err != nil {
 			return err
 		}
+	}
+
+	// A live directory outlasts its project, but its periodic snapshots end here.
+	err = a.With(func(s *client.Session) error {
+		volumes.SnapshotLive(ctx, s, members)
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	return deleteData(ctx, a, project, toDelete, unforced)
 }

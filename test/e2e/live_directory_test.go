@@ -45,6 +45,14 @@ func notesImage(t *testing.T) v1.Image {
 // refusesRoot succeeds if the directory data is guarded.
 const refusesRoot = "ls data 2>&1 | grep 'Permission denied'"
 
+// keepMount starts a process that keeps the present mount of the directory data, as a backup container does.
+const keepMount = `systemd-run -q --unit=keeper --service-type=notify -p NotifyAccess=all unshare --mount sh -c 'systemd-notify --ready; sleep 1000'
+	nsenter --mount --target $(systemctl show -P MainPID keeper) ls -l $PWD/data`
+
+// keptMountFails succeeds if that process cannot list the directory. An incremental backup opens no file that looks unchanged.
+const keptMountFails = `nsenter --mount --target $(systemctl show -P MainPID keeper) ls $PWD/data 2>&1 | grep 'Input/output error'
+	systemctl stop keeper`
+
 func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
@@ -101,8 +109,10 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 	h.step("a shell is inside during a rollback", func() {
 		in(`echo later >data/later; systemd-run -q --working-directory=$PWD/data sleep 1000
 			systemd-run -q --working-directory=/var/lib/colloid/mountd/groups/notes-data-0/live sleep 1000`)
+		in(keepMount)
 		h.asAdmin("cd notes; colloid rollback --with-data --yes", "notes restored")
 		await("cat data/settings; test ! -e data/later", "second")
+		in(keptMountFails)
 	})
 
 	h.step("no other daemon sees a directory", func() {
@@ -115,6 +125,11 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 				systemctl daemon-reload; systemctl start probe || { echo $unit; journalctl -n 5 -u probe; exit 1; }
 			done
 			test ! -e /proc/$(systemctl show -P MainPID colloid-meshd)/root/srv/project`)
+	})
+
+	h.step("meshd follows resolv.conf to a directory that is new", func() {
+		in(`mkdir /run/resolver; echo nameserver 192.0.2.1 >/run/resolver/resolv.conf
+			cd /proc/$(systemctl show -P MainPID colloid-meshd)/root; cat run/resolver/resolv.conf var/run/resolver/resolv.conf`)
 	})
 
 	h.step("refusals", func() {
@@ -137,9 +152,25 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 		h.asAdmin("cd moved; colloid -p notes volumes attach; cd; mv moved notes; cd notes; colloid volumes attach", "./data is live")
 	})
 
+	h.step("a new checkout takes the project's place", func() {
+		h.awaitText("! colloid status | grep 'may look empty'", "")
+		h.asAdmin("mv notes old; mkdir -p notes/data; cp old/compose.yaml old/motd notes")
+		h.expectAs("admin", 2, "cd notes; colloid up -d", "has been moved or replaced", "colloid volumes attach")
+		h.awaitText("colloid status || true", "may look empty")
+
+		const leave = "colloid volumes detach --no-data /home/admin/old/data"
+		h.expectAs("admin", 1, "cd notes; colloid volumes attach", leave)
+		h.asAdmin(leave+"; cd notes; colloid volumes attach; sudo rm -r ../old; sudo cat data/settings", "./data is live", "second")
+	})
+
+	h.step("down --volumes takes a snapshot", func() {
+		count := "$(colloid volumes history notes-data-0 | grep -c host1)"
+		h.asAdmin("cd notes; sudo touch data/new; before=" + count + "; colloid down --volumes; test " + count + " -gt $before; colloid up -d --wait")
+	})
+
 	h.step("the first service of a boot is refused", func() {
 		in(`printf '[Service]\nExecStart=sh -c "ls /home/admin/notes/data >/run/early 2>&1"\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/early.service
-			systemctl enable early; systemctl mask colloid-mountd.service`)
+			systemctl enable early; systemctl mask --no-reload colloid-mountd.service`)
 		h.check(h.Reboot(t.Context()))
 		await("cat /run/early", "Permission denied")
 		in("systemctl unmask colloid-mountd.service; systemctl start colloid-mountd")
@@ -152,7 +183,9 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 	})
 
 	h.step("Docker gets the current data", func() {
-		h.asAdmin("cd notes; colloid stop; colloid volumes detach; colloid delete -p notes; colloid moved rm notes", "ordinary directory")
+		in("docker compose exec -T -u 0 app sh -c 'echo >/data/shell; chmod 6755 /data/shell; chmod 2755 /data/inbox'")
+		h.asAdmin("cd notes; colloid stop; colloid volumes detach; colloid delete -p notes; colloid moved rm notes", "ordinary directory", `["shell"]`)
+		in("stat -c %u:%a data/shell data/inbox; test ! -e .data.colloid-copy", "0:755\n0:2755")
 		in(`! mountpoint -q data; test ! -e /etc/colloid-directories.json; stat -c %u:%a data/settings
 			docker container prune --force; docker compose up -d`, "999:600")
 		await("docker.distrib compose logs", "started with last")

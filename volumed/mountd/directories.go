@@ -29,6 +29,8 @@ import (
 const (
 	// guardRetry is the time between two attempts to mount a guard.
 	guardRetry = 2 * time.Second
+	// guardCheck is the time between two checks without a cause. The kernel reports no change when a directory above a mount is renamed.
+	guardCheck = 10 * time.Second
 	// recheckSignal tells a holder that the list of live directories or the mount table has changed.
 	recheckSignal = unix.SIGUSR1
 	// problemsMax limits the problems in a report, which must fit into one message.
@@ -83,7 +85,8 @@ func (g *guardian) refresh(holders []int) {
 	}
 
 	isRetryDue := len(g.problems) > 0 && time.Since(g.tried) > guardRetry
-	if g.isRunning || (!g.isPending && !isRetryDue) {
+	isCheckDue := len(g.list) > 0 && time.Since(g.tried) > guardCheck
+	if g.isRunning || (!g.isPending && !isRetryDue && !isCheckDue) {
 		return
 	}
 

@@ -162,6 +162,10 @@ func hold(directory string, h holding) error {
 	}
 
 	removeAborted(directory)
+	if k.shower.wasShown {
+		endListings(directory, k.loop)
+	}
+
 	if err == errUnmounted {
 		if !k.isView() && k.users.neverUsed() {
 			k.report.EndedUnused = true

@@ -78,7 +78,53 @@ func revoke(directory string, wasShown bool) error {
 }
 
 // stepCut makes all further calls on an aborted mount fail. ext4 would otherwise accept writes until its next commit.
-func stepCut(directory, _ string) error { return shutDown(directory, shutdownAtOnce) }
+func stepCut(directory, _ string) error {
+	if err := shutDown(directory, shutdownAtOnce); err != nil {
+		return err
+	}
+
+	var root unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, mountPoint(directory), unix.AT_STATX_DONT_SYNC, 0, &root)
+	if err != nil || root.Attributes&unix.STATX_ATTR_MOUNT_ROOT == 0 {
+		return nil // the mount has ended
+	}
+
+	device, err := privateNode(unix.Mkdev(root.Dev_major, root.Dev_minor))
+	if err != nil {
+		return err
+	}
+	defer device.Close()
+
+	return dropCache(device)
+}
+
+// dropCache discards the cached blocks of a device that has failed. After its shutdown, ext4 still lists directories from those
+// blocks. A backup program in another mount namespace would find every file unchanged, and succeed for ever without opening one.
+func dropCache(device *os.File) error {
+	return os.NewSyscallError("drop the device's cache", unix.IoctlSetInt(int(device.Fd()), unix.BLKFLSBUF, 0))
+}
+
+// stepDropCache is dropCache for the loop device with a path.
+func stepDropCache(_, loop string) error {
+	device, err := os.Open(loop)
+	if err != nil {
+		return err
+	}
+	defer device.Close()
+
+	return dropCache(device)
+}
+
+// endListings follows the end of a mount whose file system a process of the host may keep alive. If the loop device has meanwhile
+// gone to someone else, that user loses only clean cache.
+func endListings(directory, loop string) {
+	if _, err := os.Stat(ext4Setting(loop, "")); loop == "" || err != nil {
+		return
+	}
+	if err := runBounded(context.Background(), self("drop-cache", directory, loop)); err != nil {
+		ratelog.Warn("processes of the host may still list the files of a mount that has ended", "error", err)
+	}
+}
 
 // removeAborted removes the mount in a holder's directory, if there is one, after its device has failed.
 func removeAborted(directory string) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"sync"
 	"time"
 
@@ -137,10 +138,20 @@ func (s *Server) ask(r request) (last []byte) {
 
 	if !await(nil) && last == nil && len(r.upstreams) > 0 {
 		s.options.Notices.Post(fmt.Sprintf("a container's DNS query got no response from %v within %v", r.upstreams, forwardTimeout),
-			"Check the name servers in "+resolvconf.Path+", or the workload's dns setting.")
+			silenceHint(resolvconf.Path))
 	}
 
 	return last
+}
+
+// silenceHint returns the remedy for name servers that do not respond. A link that works on the host may lead out of meshd's sandbox.
+func silenceHint(path string) string {
+	target, notLink := os.Readlink(path)
+	if _, err := os.Stat(path); err != nil && notLink == nil {
+		return fmt.Sprintf("The link %s leads to %s, which meshd cannot see. If that file exists, add its directory to BindReadOnlyPaths= "+
+			"with `systemctl edit colloid-meshd`.", path, target)
+	}
+	return "Check the name servers in " + path + ", or the workload's dns setting."
 }
 
 // exchange sends a query and waits for the matching response. To resist spoofing, it uses a new connected socket with a

@@ -4,6 +4,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -256,5 +257,16 @@ func TestOneClientCannotFillTheCache(t *testing.T) {
 
 	if entries := len(c.clients[greedy.client].entries); c.get(modest) == nil || entries > cacheBytesPerClient/entryOverhead {
 		t.Errorf("with %d entries of one client, the other has %v", entries, c.get(modest))
+	}
+}
+
+func TestHintNamesALinkThatLeadsOutOfTheSandbox(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "resolv.conf")
+	if err := os.Symlink("/nonexistent/resolv.conf", link); err != nil {
+		t.Fatal(err)
+	}
+
+	if hint := silenceHint(link); !strings.Contains(hint, "/nonexistent/resolv.conf") || !strings.Contains(hint, "BindReadOnlyPaths=") {
+		t.Errorf("got the hint %q", hint)
 	}
 }
