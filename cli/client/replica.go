@@ -78,8 +78,16 @@ func Replicas(status *api.Status, key string) []Replica {
 		all = append(all, r)
 	}
 
+	// An old instance stays ready while its successor is on probation, but gets no new requests.
+	age := func(r Replica) int {
+		if r.Info.Digest == w.Digest {
+			return 0
+		}
+		return 1
+	}
+
 	slices.SortStableFunc(all, func(a, b Replica) int {
-		return cmp.Or(a.Info.Slot-b.Info.Slot, cmp.Compare(a.host, b.host), a.rank()-b.rank())
+		return cmp.Or(a.Info.Slot-b.Info.Slot, cmp.Compare(a.host, b.host), a.rank()-b.rank(), age(a)-age(b))
 	})
 	return all
 }
