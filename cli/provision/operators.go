@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"os"
 	"reflect"
 	"regexp"
 	"slices"
@@ -14,6 +16,7 @@ import (
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/security"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 )
@@ -323,6 +326,51 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 		return exit.WithLine(err, "  "+security.OperatorLineRemains(name))
 	}
 	return nil
+}
+
+// CheckOperatorLines implements security.Team. As with a cluster file, a host whose policy is unknown yields only a warning.
+func (t Team) CheckOperatorLines(ctx context.Context, removed trust.Operator) error {
+	policies, isComplete := readRunnerPolicies(ctx, t.App)
+
+	var remaining []string
+	for _, host := range slices.Sorted(maps.Keys(policies)) {
+		statements, err := parseStatements("", policies[host])
+		isComplete = isComplete && err == nil
+
+		for _, s := range statements {
+			if !s.startsWith("operator") || len(s.words) < 3 {
+				continue
+			}
+			if s.words[1] == removed.Name || strings.EqualFold(s.words[2], removed.Key.String()) {
+				remedy := cmdline.Format("colloid cluster policy rm runnerd %s", "operator "+s.words[1])
+				remaining = append(remaining, fmt.Sprintf("  Remove the line on %s with `%s`.", host, remedy))
+			}
+		}
+	}
+
+	if !isComplete {
+		t.App.Talk("warning: cannot read the policy of every host\n  %s", security.OperatorLineRemains(removed.Name))
+	}
+	if len(remaining) > 0 {
+		return exit.Errorf(exit.Failed, "%s has left the roster, but can still run commands and read secrets, because runnerd.policy "+
+			"has an operator line for it\n%s", removed.Name, strings.Join(remaining, "\n"))
+	}
+	return ctx.Err()
+}
+
+// readRunnerPolicies returns the text of each runnerd.policy that it can read, by host. Without a context, that is only this host's.
+func readRunnerPolicies(ctx context.Context, a *client.App) (policies map[string]string, isComplete bool) {
+	if target, _ := a.Target(); target == nil {
+		text, _ := os.ReadFile(localPolicyPath(a, "runnerd")) // the result is incomplete anyway
+		return map[string]string{"this host": string(text)}, false
+	}
+
+	files, unreachable, err := openAll(ctx, a, fileNameOf("runnerd"))
+	policies = map[string]string{}
+	for _, f := range files {
+		policies[f.machine.destination.String()] = f.text
+	}
+	return policies, err == nil && len(unreachable) == 0
 }
 
 // removeFromRoster returns the key that it has removed, which is zero if the roster lacks the name.

@@ -282,7 +282,7 @@ func (r *reboot) drain(ctx context.Context, h *rebootHost) error {
 		}
 
 		// A workload may have become able to move, now that the previous host is back.
-		staying, _, err := findStaying(s, agreed.Status(), h.cell)
+		staying, _, err := findStaying(s, agreed.Status(), h.cell, nil)
 		if err != nil {
 			return err
 		}

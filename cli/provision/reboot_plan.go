@@ -144,18 +144,20 @@ func (r *reboot) plan() (risks []string, err error) {
 	}
 
 	err = r.app.With(func(s *client.Session) error {
-		for _, h := range r.queue {
+		for i, h := range r.queue {
 			r.app.Data("%s: %s", h.destination, strings.Join(r.steps(h), ", "))
 			if h.isBack {
 				continue
 			}
 
-			staying, interruptions, err := findStaying(s, h.status, h.cell)
+			reopened := leftDrained(r.queue[:i])
+			staying, interruptions, err := findStaying(s, h.status, h.cell, reopened)
 			if err != nil {
 				return err
 			}
 
-			if names := findCrowdedOut(h.status, h.cell, staying); len(names) > 0 {
+			// The alarms do not count the capacity of a drained host. If even that is too little, the drain fails.
+			if names := findCrowdedOut(h.status, h.cell, staying); len(names) > 0 && len(reopened) == 0 {
 				return unchanged(fmt.Sprintf("cannot drain %s: the other hosts lack the capacity for all its workloads, such as %s",
 					h.destination, strings.Join(names, ", ")), "  Add a host, stop some services, or lower their reservations of memory and CPU.")
 			}
@@ -168,6 +170,16 @@ func (r *reboot) plan() (risks []string, err error) {
 		return nil
 	})
 	return risks, err
+}
+
+// leftDrained returns the cells that an earlier run has drained. This one uncordons each of them at the end of its turn.
+func leftDrained(hosts []*rebootHost) (cells []string) {
+	for _, h := range hosts {
+		if h.progress.Drained {
+			cells = append(cells, h.cell)
+		}
+	}
+	return cells
 }
 
 func (r *reboot) steps(h *rebootHost) []string {
@@ -197,7 +209,13 @@ func cellOf(status *api.Status, id string) api.CellInfo {
 }
 
 // findStaying returns the workloads and volumes that a drain of a cell cannot wait for, and the interruptions that follow.
-func findStaying(s *client.Session, status *api.Status, cell string) (staying, interruptions []string, err error) {
+// The reopened cells are drained now, and will take work again before that drain.
+func findStaying(s *client.Session, status *api.Status, cell string, reopened []string) (staying, interruptions []string, err error) {
+	couldTake := func(c api.RankedCell) bool {
+		fitsLater := c.Closed && slices.Contains(reopened, c.Cell)
+		return c.Cell != cell && (c.Fits || fitsLater)
+	}
+
 	for _, w := range status.Workloads {
 		if here, _ := countInstances(w, cell); here == 0 {
 			continue
@@ -207,12 +225,12 @@ func findStaying(s *client.Session, status *api.Status, cell string) (staying, i
 		if err := s.CallOptional(api.CodeExplain, []byte(w.Key), &e); err != nil {
 			return nil, nil, s.Explain("explain "+client.NameOf(w.Key), err)
 		}
-		if !slices.ContainsFunc(e.Ranking, func(c api.RankedCell) bool { return c.Fits && c.Cell != cell }) {
+		if !slices.ContainsFunc(e.Ranking, couldTake) {
 			staying = append(staying, w.Key)
 		}
 	}
 
-	staying, interruptions = withVolumes(status, cell, staying)
+	staying, interruptions = withVolumes(status, cell, staying, reopened)
 	return staying, interruptions, nil
 }
 
@@ -245,12 +263,12 @@ func countInstances(w api.WorkloadStatus, cell string) (here, elsewhere int) {
 }
 
 // withVolumes completes the result of findStaying, given the keys of the workloads that fit on no other cell.
-func withVolumes(status *api.Status, cell string, pinned []string) (staying, interruptions []string) {
+func withVolumes(status *api.Status, cell string, pinned, reopened []string) (staying, interruptions []string) {
 	staying = slices.Clone(pinned)
 	for _, v := range status.Volumes {
 		couldOwn := func(c api.CellInfo) bool {
 			isAllowed := v.Replication != api.ReplicationSync || slices.Contains(status.SyncCells, c.ID)
-			takesWork := c.State == api.MemberAlive && !c.Drained
+			takesWork := c.State == api.MemberAlive && (!c.Drained || slices.Contains(reopened, c.ID))
 			return c.ID != cell && takesWork && isAllowed
 		}
 		hasPinnedUser := slices.ContainsFunc(v.Workloads, func(key string) bool { return slices.Contains(pinned, key) })

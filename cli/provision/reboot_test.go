@@ -29,7 +29,7 @@ func TestARebootListsItsInterruptions(t *testing.T) {
 		},
 	}
 
-	staying, interruptions := withVolumes(status, "a", []string{"stateful.pinned", "spread.everywhere"})
+	staying, interruptions := withVolumes(status, "a", []string{"stateful.pinned", "spread.everywhere"}, nil)
 	if !slices.Contains(staying, "shared-0") || slices.Contains(staying, "free-0") {
 		t.Errorf("the drain does not wait for %q", staying)
 	}
@@ -83,7 +83,7 @@ func TestAWorkloadThatFitsNowhereDoesNotHoldUpAReboot(t *testing.T) {
 	status.Volumes[0].Owner = "a"
 	status.Cells = []api.CellInfo{{ID: "a", State: api.MemberAlive}, {ID: "b", State: api.MemberAlive}}
 	status.Workloads = []api.WorkloadStatus{{Key: "stateful.preview", State: api.WorkloadUnsatisfied}}
-	if staying, interruptions := withVolumes(status, "a", nil); !slices.Contains(staying, "preview-0") || len(interruptions) > 0 {
+	if staying, interruptions := withVolumes(status, "a", nil, nil); !slices.Contains(staying, "preview-0") || len(interruptions) > 0 {
 		t.Errorf("the drain leaves only %q, with the interruptions %q", staying, interruptions)
 	}
 }

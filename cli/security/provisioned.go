@@ -202,6 +202,9 @@ type Team interface {
 	IsSelected() bool
 	Add(ctx context.Context, o trust.Operator, rootFile, sshKeyFile string) error
 	Remove(ctx context.Context, name, rootFile string) error
+
+	// CheckOperatorLines is for clusters without a cluster file. It fails if host policy still trusts a removed operator.
+	CheckOperatorLines(ctx context.Context, removed trust.Operator) error
 }
 
 // forTeam makes a command of withRoster call run instead, if the cluster has a cluster file.

@@ -447,25 +447,44 @@ func OperatorLineRemains(name string) string {
 }
 
 func rosterCommands(a *client.App, team Team) []*cobra.Command {
+	var removed trust.Operator
 	remove := withRoster(a, &cobra.Command{
 		Use: "rm NAME", Short: "Remove an operator",
 		Long: `Disables the key at once. It then signs the current state again with your key, so nothing stops, and lists the changes
 that the removed key signed last. If the key was stolen, review them.
 
 With a cluster file, the command also removes the operator lines with that name or key from every host's runnerd.policy. It
-fails if it cannot reach a host that has such a line.`,
+fails if it cannot reach a host that has such a line. Without a cluster file, it names the lines that it finds, and fails.`,
 		Example: "  colloid trust rm ci", Args: cobra.ExactArgs(1),
 		Annotations: client.Properties{
 			Effect: &client.Object{Kind: client.KindOperator, Result: "deleted"},
 		}.Annotations(),
 	}, func(e *rosterEdit, arguments []string) error {
-		if !e.remove(arguments[0]) {
-			return exit.Errorf(exit.Failed, "operator %.80q not found\n  List the operators with `colloid trust show`.", arguments[0])
+		removed.Name = arguments[0]
+		for _, o := range slices.Concat(e.disabled, e.operators) {
+			if o.Name == removed.Name {
+				removed = o
+			}
 		}
 
-		a.TalkOnce("warning: without a cluster file, this command does not change host policy\n  %s", OperatorLineRemains(arguments[0]))
+		if !e.remove(removed.Name) {
+			return exit.Errorf(exit.Failed, "operator %.80q not found\n  List the operators with `colloid trust show`.", removed.Name)
+		}
 		return nil
 	})
+
+	removeFromRoster := remove.RunE
+	remove.RunE = func(command *cobra.Command, arguments []string) error {
+		if err := removeFromRoster(command, arguments); err != nil {
+			return exit.WithLine(err, "  "+OperatorLineRemains(arguments[0]))
+		}
+
+		if command.Flags().Changed("roster") { // that needs no host
+			a.Talk("warning: with --roster, this command does not change host policy\n  %s", OperatorLineRemains(removed.Name))
+			return nil
+		}
+		return team.CheckOperatorLines(command.Context(), removed)
+	}
 	forTeam(team, remove, func(ctx context.Context, rootFile string, arguments []string) error {
 		return team.Remove(ctx, arguments[0], rootFile)
 	})

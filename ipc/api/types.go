@@ -324,7 +324,8 @@ type RankedCell struct {
 	Cell     string `json:"cell"`
 	Score    string `json:"score"`
 	Placed   bool   `json:"placed"`
-	Fits     bool   `json:"fits,omitempty"` // the cell has no replica, and could take one
-	Reason   string `json:"reason"`         // "placed", "not needed", or the reason it was skipped
+	Fits     bool   `json:"fits,omitempty"`   // the cell has no replica, and could take one
+	Closed   bool   `json:"closed,omitempty"` // the cell suits the workload, but takes no new instances, as during a drain
+	Reason   string `json:"reason"`           // "placed", "not needed", or the reason it was skipped
 	Instance string `json:"instance,omitempty"`
 }

@@ -533,7 +533,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 	for _, ranked := range r.rank(view) {
 		line := api.RankedCell{
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Reason: ranked.Reason,
-			Fits: !ranked.Placed && ranked.Blocker == placement.Nothing,
+			Fits: !ranked.Placed && ranked.Blocker == placement.Nothing, Closed: ranked.Blocker == placement.Closed,
 		}
 		if reason := explanation.Denials[line.Cell]; reason != "" && ranked.Blocker == placement.Denied {
 			line.Reason += ": " + reason

@@ -124,6 +124,7 @@ var unfuzzed = map[string]string{
 	"cli/provision machine.doctor":             "passes its input to encoding/json",
 	"cli/provision machine.statusAsRoot":       "passes its input to encoding/json",
 	"cli/provision parseFacts":                 "only splits lines at an equals sign",
+	"cli/provision readRunnerPolicies":         "only returns the text of files",
 	"cli/instances parseSignal":                "passes an argument to strconv",
 	"cli/instances parseLogArguments":          "passes an argument to strconv",
 	"cli/instances parsePorts":                 "passes an argument to strconv",

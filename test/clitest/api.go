@@ -48,7 +48,11 @@ func (c *Cluster) answer(host string, code api.Code, payload []byte) ([]byte, er
 	case api.CodeSignedWrite, api.CodeStatement:
 		return nil, c.write(host, code, payload)
 	case api.CodeExplain:
-		return jsonReply(c, host, "explanation", explanation(string(payload)))
+		e := explanation(string(payload))
+		if c.Ranking != nil {
+			e.Ranking = c.Ranking
+		}
+		return jsonReply(c, host, "explanation", e)
 	case api.CodeDigestKey:
 		return reply(c, host, "digest key", DigestKey(string(payload)))
 	case api.CodeEnvironment:

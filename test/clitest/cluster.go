@@ -95,6 +95,8 @@ type Cluster struct {
 	Revocation api.RevokeReply
 	Operator   trust.Key         // see relay.Server
 	Applied    *clusterfile.File // the hosts' copy of the cluster file
+	Files      map[string]string // what every host has, by path, for commands that read one file
+	Ranking    []api.RankedCell  // replaces that of every explanation
 
 	// Hooks, all of them optional.
 	Adjust       func(*api.Status) // changes the status that every host reports

@@ -81,6 +81,8 @@ func (c *Cluster) shell(destination ssh.Destination, input io.Reader, words ...s
 		return c.inspect(host)
 	case strings.Contains(script, "base64 -w0"):
 		text, err = c.load(host)
+	case strings.HasSuffix(script, `then cat "$1"; fi`):
+		text = []byte(c.Files[words[4]])
 	case strings.Contains(script, "mktemp"):
 		err = c.writeFile(host, input, words[4], words[8])
 	case strings.Contains(script, "status -o json"):
@@ -104,7 +106,12 @@ func (c *Cluster) inspect(host string) ([]byte, error) {
 
 // load prints a host's status, its pin and its copy of the cluster file.
 func (c *Cluster) load(host string) ([]byte, error) {
-	status, statusErr := jsonReply(c, host, "root's status", c.statusOf(host))
+	current := c.statusOf(host)
+	if c.Adjust != nil {
+		c.Adjust(&current)
+	}
+
+	status, statusErr := jsonReply(c, host, "root's status", current)
 	contents := map[string]string{"status": string(status)}
 
 	var recordErr error

@@ -1,0 +1,72 @@
+package cli_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/trust/trusttest"
+	"colloid.net/ipc/api"
+	"colloid.net/test/clitest"
+)
+
+func TestRemovingAKeyWithoutAClusterFileFailsWhileAnOperatorLineRemains(t *testing.T) {
+	l := newLaptop(t)
+	remove := func(policy string, down ...string) clitest.Result {
+		c := l.cluster()
+		c.Applied = new(clusterfile.File) // the hosts have a shell
+		c.Files = map[string]string{"/etc/colloid/runnerd.policy": policy}
+		c.Down = down
+
+		r := l.run(c, "trust rm ci --root-key root.key")
+		if len(c.Signed) == 0 {
+			t.Errorf("with %q, the roster is unchanged: %+v", policy, r)
+		}
+		return r
+	}
+
+	ci, other := trusttest.Key("ci"), trusttest.Key("other")
+	remove(fmt.Sprint("operator cron ", ci)).ExpectError(t, exit.Failed, "can still run commands", "host1", "host3", "'operator cron'")
+	remove(fmt.Sprint("operator ci ", other)).ExpectError(t, exit.Failed, "can still run commands", "'operator ci'")
+	remove("", "host3").ExpectError(t, exit.OK, "cannot read the policy of every host")
+
+	if r := remove(fmt.Sprint("operator other ", other)); r.Exit != exit.OK || strings.Contains(r.Errors, "operator line") {
+		t.Errorf("the line of another key yields %+v", r)
+	}
+}
+
+func TestAResumedRebootCountsOnTheHostThatItUncordons(t *testing.T) {
+	l := newLaptop(t)
+	first, busy := clitest.CellID("host1"), clitest.CellID("host2")
+
+	for _, test := range []struct{ isResumed, suitsFirst bool }{{true, true}, {true, false}, {false, true}} {
+		c := l.cluster()
+		c.Applied = new(clusterfile.File) // the hosts have a shell
+		c.Ranking = []api.RankedCell{{Cell: busy, Placed: true}, {Cell: first, Closed: test.suitsFirst}}
+		c.Adjust = func(status *api.Status) {
+			for i, cell := range status.Cells {
+				status.Cells[i].Drained = cell.ID != busy
+			}
+			status.Workloads = []api.WorkloadStatus{{Key: "stateful.db", Instances: []api.InstanceInfo{{Cell: busy}}}}
+			status.Volumes = []api.VolumeStatus{{Name: "db-0", State: "ok", Owner: busy, Workloads: []string{"stateful.db"}}}
+			status.Alarms = []api.Alarm{{Code: api.AlarmWorkloadNoFailover, Workload: "stateful.db"}}
+		}
+
+		contexts, _ := json.Marshal(map[string]any{
+			"current":  "default",
+			"contexts": map[string]any{"default": map[string]any{"cluster": clitest.ClusterID, "cells": clitest.Hosts[:3]}},
+			"reboots":  map[string]client.Reboot{first: {Drained: test.isResumed}},
+		})
+		l.write(contextsFile, string(contexts))
+
+		r := c.RunRemotely(l.variables, "", "cells", "reboot", "--dry-run")
+		canMove := test.isResumed && test.suitsFirst
+		if warns := strings.Contains(r.Output+r.Errors, "cannot move"); r.Exit != exit.OK || warns == canMove {
+			t.Errorf("%+v: %+v", test, r)
+		}
+	}
+}
