@@ -124,7 +124,7 @@ var (
 
 	AlarmStateOutdated = defineAlarm("state-outdated",
 		"A host has reached no other host since it started, so it may run old releases and removed projects.",
-		"Bring another host back. If the others are lost, check the projects, and remove those hosts.")
+		"Bring another host back. If the others are lost, check the projects, and replace those hosts.")
 
 	AlarmStateQuota = defineAlarm("state-quota",
 		"A host has written more keys to the cluster's state than its quota allows.",
