@@ -288,22 +288,13 @@ func lastMessages(output []string) string {
 
 var message = regexp.MustCompile(`^ +\w+\.go:\d+: `)
 
-// skipReason extracts the t.Skip message from a test's output.
+// skipReason extracts the t.Skip message from a test's output. That output can also have lines that the child of a parallel test
+// has printed, because Go attributes those to the last test that has spoken.
 func skipReason(output []string) string {
 	for _, line := range slices.Backward(output) {
-		text := strings.TrimSpace(line)
-		if text == "" || strings.HasPrefix(text, "---") || strings.HasPrefix(text, "===") {
-			continue
+		if place := message.FindString(line); place != "" {
+			return strings.TrimSpace(line[len(place):])
 		}
-
-		if _, reason, ok := strings.Cut(text, ".go:"); ok {
-			_, reason, ok = strings.Cut(reason, ": ")
-			if ok {
-				return reason
-			}
-		}
-
-		return text
 	}
 
 	return "no reason given"

@@ -91,7 +91,8 @@ func TestACrashFailsTheTestsThatWereRunning(t *testing.T) {
 func TestStrictModeAcceptsOnlyTierSkips(t *testing.T) {
 	for input, want := range map[string]bool{
 		good: false,
-		strings.Replace(good, "needs root", testenv.SkipPrefix+"soak", 1): true,
+		strings.Replace(good, "needs root", testenv.SkipPrefix+"soak", 1):                                                             true,
+		strings.NewReplacer("needs root", testenv.SkipPrefix+"soak", "--- SKIP: TestX (0.00s)", "another test's child").Replace(good): true,
 	} {
 		if result, err := Summarize(strings.NewReader(input), io.Discard, true); err != nil || result.OK() != want {
 			t.Errorf("passed = %v, %v; want %v for\n%s", result.OK(), err, want, input)
