@@ -182,7 +182,8 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 	var containers []measuredContainer
 	w.s.do(func() {
 		for id, i := range w.s.instances {
-			if i.spec.Runtime != workload.RuntimeOCI {
+			// A denied instance has no files, and lacks a spec if that could not be decoded.
+			if i.spec == nil || i.phase == phaseDenied || i.spec.Runtime != workload.RuntimeOCI {
 				continue
 			}
 
