@@ -42,7 +42,8 @@ func confirmRemoval(a *client.App, status *api.Status, cell string, yes bool) er
 	losesProtection := client.WarnOfLostProtections(a, status, cell)
 	losesReplica := volumes.WarnOfTwoReplicas(a, status, cell)
 	losesData := cell != status.Cell.ID && volumes.WarnOfLostData(a, status, cell) // a cell that leaves hands its data over
-	mustAsk := losesProtection || losesData || (losesReplica && a.IsInteractive())
+	isGrave := losesProtection || losesData
+	mustAsk := isGrave || (losesReplica && a.IsInteractive())
 	if !mustAsk || yes {
 		return nil
 	}

@@ -245,7 +245,8 @@ func policyAdvice(missing []missingNeed) (lines []string) {
 func statementsFor(missing []missingNeed) (statements []string) {
 	for i, m := range missing {
 		covers := func(other missingNeed) bool {
-			return other != m && (other.host == "" || other.host == m.host) && other.Covers(m.Need)
+			reachesHost := other.host == "" || other.host == m.host
+			return other != m && reachesHost && other.Covers(m.Need)
 		}
 		if !slices.ContainsFunc(missing, covers) && !slices.Contains(missing[:i], m) {
 			statements = append(statements, strings.TrimPrefix(m.host+": "+m.Statement(), ": "))

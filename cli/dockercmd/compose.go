@@ -50,9 +50,11 @@ func (r *router) compose(engine moved.EngineFlags, arguments []string) []step {
 	command := line.Arg(0)
 	r.list = r.list.On(engine.Engine(r.environment.Variable))
 
-	isAboutCompose := (unknown == nil && command == "") || command == "help" || line.isSet("help") || line.isSet("version")
+	isBare := unknown == nil && command == ""
+	asksForHelp := isBare || command == "help" || line.isSet("help")
+	asksForVersion := line.isSet("version") || (command == "version" && r.hasCompose)
 	switch {
-	case len(r.list) == 0 || isAboutCompose || (command == "version" && r.hasCompose):
+	case len(r.list) == 0 || asksForHelp || asksForVersion:
 		return r.unchanged()
 	case command == "ls":
 		return []step{toDocker{r.arguments, "this list lacks the projects that have moved to Colloid; see `colloid ls`"}}

@@ -98,7 +98,8 @@ func (l listing) run(r *runner) error {
 
 	states, colloidErr := r.containerStates(l.list)
 	for _, c := range states {
-		if slices.Contains(l.states, c.State) || (len(l.states) == 0 && (l.all || c.IsUp())) {
+		isListedByDefault := len(l.states) == 0 && (l.all || c.IsUp())
+		if isListedByDefault || slices.Contains(l.states, c.State) {
 			rows = append(rows, []string{c.Name, c.Image, "-", "-", c.Status, c.Ports, c.Name})
 		}
 	}

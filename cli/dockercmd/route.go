@@ -337,7 +337,9 @@ func (r *router) oneByOne(command string, arguments []string) (steps []step) {
 		if kind != "" && kind != "container" {
 			project = nil
 		}
-		if project == nil && command == "inspect" && (kind == "" || kind == "volume") {
+
+		mayBeVolume := command == "inspect" && (kind == "" || kind == "volume")
+		if project == nil && mayBeVolume {
 			return r.list.WithVolume(name)
 		}
 		return project

@@ -64,7 +64,8 @@ the log of any replica or host is unavailable, and names it.`,
 
 			// Docker removes a container's log with the container.
 			hasRange := since != "" || until != ""
-			f.History = hasRange && !f.Previous && f.Reference.Index < 0 && a.Dialect == client.DialectColloid
+			selectsInstance := f.Previous || f.Reference.Index >= 0
+			f.History = hasRange && !selectsInstance && a.Dialect == client.DialectColloid
 
 			if f.Previous && (f.Follow || f.Reference.Index >= 0) {
 				return exit.Errorf(exit.Usage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")

@@ -65,7 +65,8 @@ func (f *Follower) keysWithHistory(status *api.Status) []string {
 func (f *Follower) addRetained(status *api.Status) {
 	project, _ := f.app.LocalProject() // selecting the workloads has reported the error
 	for _, key := range f.keysWithHistory(status) {
-		if f.History && f.version == "" && project.File != nil && project.File.Defines(client.NameOf(key)) {
+		isService := project.File != nil && project.File.Defines(client.NameOf(key))
+		if isService && f.History && f.version == "" {
 			f.composeKeys = append(f.composeKeys, key)
 		}
 

@@ -98,11 +98,12 @@ func changedVariables(c container, service types.ServiceConfig, image *dockerIma
 	for _, setting := range c.Config.Env {
 		name, value, hasValue := strings.Cut(setting, "=")
 		isDockers := !hasValue || name == "PATH" || strings.HasPrefix(name, "affinity:")
+		isAddedToImage := image != nil && !slices.Contains(image.Config.Env, setting)
 
 		switch wanted := service.Environment[name]; {
 		case wanted != nil && hasValue && *wanted != value:
 			names = append(names, name)
-		case wanted == nil && !isDockers && image != nil && !slices.Contains(image.Config.Env, setting):
+		case wanted == nil && !isDockers && isAddedToImage:
 			names = append(names, name)
 		}
 	}

@@ -89,7 +89,8 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 
 	m.journal = loadJournal(s.App, name)
 	m.isReleased = state.isReleased(m.journal)
-	m.isUnfinished = !m.isReleased && (state.isHeld() || (len(state.specs) == 0 && m.journal != nil && !m.journal.Released))
+	hasOnlyBegun := len(state.specs) == 0 && m.journal != nil && !m.journal.Released
+	m.isUnfinished = !m.isReleased && (state.isHeld() || hasOnlyBegun)
 	mayAsk := !r.OnlyWarns && state.operator.Role != trust.RoleDeploy
 
 	switch isMover := r.MayMove && mayAsk; {

@@ -34,7 +34,8 @@ func (h sockets) isListening(port uint64) bool {
 // portsUsedFrom returns the TCP ports of the host's servers that have a connection from one of some addresses.
 func (h sockets) portsUsedFrom(addresses ...string) (ports []uint64) {
 	for _, s := range h.all {
-		if s.isTCP && !s.isListening && slices.Contains(addresses, s.peer.String()) && h.isListening(s.port) {
+		isConnection := s.isTCP && !s.isListening
+		if isConnection && slices.Contains(addresses, s.peer.String()) && h.isListening(s.port) {
 			ports = append(ports, s.port)
 		}
 	}
@@ -44,7 +45,8 @@ func (h sockets) portsUsedFrom(addresses ...string) (ports []uint64) {
 // lowestPortOf returns the lowest port on which one of some open files listens, or 0. They are named as in /proc/PID/fd.
 func (h sockets) lowestPortOf(files []string) (lowest uint64) {
 	for _, s := range h.all {
-		if s.isListening && (lowest == 0 || s.port < lowest) && slices.Contains(files, fmt.Sprintf("socket:[%d]", s.inode)) {
+		isLower := lowest == 0 || s.port < lowest
+		if s.isListening && isLower && slices.Contains(files, fmt.Sprintf("socket:[%d]", s.inode)) {
 			lowest = s.port
 		}
 	}

@@ -163,7 +163,8 @@ func (s *survey) admit(from source) error {
 	files, actual := s.project.Sources(), resolve(from.path)
 	hasLabel := s.docker.volumes[from.volume].Labels[labelProject] == s.project.Spelling
 	isInProject := workload.IsWithin(actual, resolve(files.Root))
-	if from.isMissing || hasLabel || isInProject || s.isMounted(from) {
+	belongsToProject := hasLabel || isInProject
+	if from.isMissing || belongsToProject || s.isMounted(from) {
 		return nil
 	}
 

@@ -110,7 +110,8 @@ func (l Links) hiding(name string) (programs []string) {
 		// The usual PATH of a login has these directories first, whatever the operator's own has.
 		isUsuallyFirst := l.dpkg != "" && strings.HasPrefix(directory, "/usr/local/")
 		isOwn := isSameFile(path, filepath.Join(l.directory, name))
-		isHiding := (!isPast || isUsuallyFirst) && !isOwn && !isLink(path) && isProgram(path)
+		isOtherProgram := !isOwn && !isLink(path) && isProgram(path)
+		isHiding := isOtherProgram && (!isPast || isUsuallyFirst)
 		if isHiding && !slices.Contains(programs, path) {
 			programs = append(programs, path)
 		}

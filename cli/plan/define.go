@@ -218,9 +218,11 @@ func (p *planner) retry(st *Step) Result {
 	}
 
 	runsOnce := st.Spec.Job && st.Spec.Schedule == "" // a scheduled job has a next run
-	runHasFailed := runsOnce && w != nil && w.State == api.WorkloadFailed
-	isRepeated := runsOnce && st.Reruns && w != nil && w.State == api.WorkloadEnded
-	if p.goal.RestoresData || (!runHasFailed && !isRepeated && !p.view.Rollouts[st.Key].HasFailed) {
+	hasRun := runsOnce && w != nil
+	runHasFailed := hasRun && w.State == api.WorkloadFailed
+	isRepeated := hasRun && st.Reruns && w.State == api.WorkloadEnded
+	needsNewAttempt := runHasFailed || isRepeated || p.view.Rollouts[st.Key].HasFailed
+	if p.goal.RestoresData || !needsNewAttempt {
 		return Unchanged
 	}
 

@@ -318,7 +318,10 @@ func (p *planner) refuseIfRestoring(key string) {
 // from an earlier attempt.
 func (p *planner) whyHeld(key string) string {
 	held := workload.HeldBy(p.view.Workloads[key].Specs)
-	if held == nil || held.Client != "" || (held.IsBeingMoved() && p.goal.Move != nil) {
+	if held == nil || held.Client != "" {
+		return ""
+	}
+	if held.IsBeingMoved() && p.goal.Move != nil {
 		return ""
 	}
 	return cmdline.BeingHeld(held.ProjectName(key), held.IsBeingMoved())

@@ -78,13 +78,14 @@ func (c *change) addHost(ctx context.Context, destination ssh.Destination, w wit
 			entry.Policy[g.policy] = append(entry.Policy[g.policy], s.text)
 		}
 
-		isBlocked := g.policy == "edged" && !*w[g.policy] && len(own) == 0 && c.yieldsWebPorts(entry)
+		hasChosen := *w[g.policy] || len(own) > 0
+		isBlocked := g.policy == "edged" && !hasChosen && c.yieldsWebPorts(entry)
 		if isBlocked && len(c.file.Hosts) == 1 {
 			delete(c.file.Policy, g.policy)
 		}
 
 		isShared := len(c.file.Policy[g.policy]) > 0
-		if isShared && (*w[g.policy] || len(own) > 0 || isBlocked) {
+		if isShared && (hasChosen || isBlocked) {
 			entry.Withhold(clusterfile.SettingOf(g.policy, g.statements[0]))
 		}
 	}

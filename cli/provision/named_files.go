@@ -69,7 +69,8 @@ func (h *plannedHost) checkNamedFiles(ctx context.Context, files []*file) error 
 func (h *plannedHost) warnOfMissingBackups(ctx context.Context, statements []string) error {
 	for _, text := range statements {
 		s, err := clusterfile.ParseStatement(text)
-		if err != nil || s.Name != "destination" || len(s.Arguments) != 1 || !strings.HasPrefix(s.Arguments[0].Text, "/") {
+		isDestination := err == nil && s.Name == "destination" && len(s.Arguments) == 1
+		if !isDestination || !strings.HasPrefix(s.Arguments[0].Text, "/") {
 			continue
 		}
 

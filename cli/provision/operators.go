@@ -316,7 +316,8 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 
 	c.file.RemoveOperator(name)
 	_, wasInFile := c.file.Removed[name]
-	if !wasListed && !wasInFile && !hasName(c.applied.Roster(), name) && !c.hasOperatorLine(name) {
+	wasOnRoster := wasListed || wasInFile || hasName(c.applied.Roster(), name)
+	if !wasOnRoster && !c.hasOperatorLine(name) {
 		return exit.Errorf(exit.Failed, "operator %.80q not found\n  List the operators with `colloid trust show`.", name)
 	}
 

@@ -187,7 +187,8 @@ func (p *pass) writeArchive(to io.Writer, top string) error {
 	isSame := func(a, b filetree.Entry) bool {
 		isUnmodified := a.Info.Size() == b.Info.Size() && a.Info.ModTime().Equal(b.Info.ModTime())
 		isUnchanged := !a.HasContent() || filetree.ChangeTime(a.Info).Equal(filetree.ChangeTime(b.Info))
-		return a.Name == b.Name && a.Link == b.Link && isUnmodified && isUnchanged
+		isSameEntry := a.Name == b.Name && a.Link == b.Link
+		return isSameEntry && isUnmodified && isUnchanged
 	}
 	if now, err := p.data.List(); err != nil || !slices.EqualFunc(now, p.entries, isSame) {
 		return filetree.ErrChanged

@@ -218,9 +218,10 @@ func mayHaveOnlyCopy(v *api.VolumeStatus, cell string) bool {
 		}
 
 		voters++
+		isRunning := r.Reachable && !r.Offline
 		if r.Cell == cell {
 			hasCopy = true
-		} else if r.Reachable && !r.Offline && !r.Stale && !r.Damaged {
+		} else if isRunning && !r.Stale && !r.Damaged {
 			sound++
 			hasCastingVote = hasCastingVote || r.CastingVote
 		}

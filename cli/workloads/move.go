@@ -69,7 +69,8 @@ func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedPr
 		return nil, err
 	}
 
-	if hasMoved := m == nil || m.IsReleased(); hasMoved && f.move.link && !f.DryRun {
+	hasMoved := m == nil || m.IsReleased()
+	if hasMoved && f.move.link && !f.DryRun {
 		return m, movedcmd.Link(ctx, a)
 	}
 	return m, nil
@@ -83,7 +84,11 @@ func (f *upFlags) runMove(ctx context.Context, a *client.App, m *move.Move, proj
 
 	for i := range all {
 		d := &all[i]
-		wantsOther := (f.build.always && project.BuildsImage(d.Name())) || (f.files.pull && !project.BuildsImage(d.Name()))
+		wantsOther := f.files.pull
+		if project.BuildsImage(d.Name()) {
+			wantsOther = f.build.always
+		}
+
 		if image := m.Image(d.Key); image != nil && !wantsOther {
 			at := len(d.Notes)
 			if err := d.pin(image); err != nil {

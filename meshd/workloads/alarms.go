@@ -66,7 +66,8 @@ func (sv *supervisor) noteExit(view *workloadView, l *localInstance, next *runst
 func (r *reporter) crashAlarm(view *workloadView, add func(api.Alarm)) {
 	now := r.host.Now()
 	for _, l := range view.local {
-		if !l.crashes.AreFrequent() || !l.exists() || l.stopping || l.actual.State == runstate.Exited {
+		isEnding := !l.exists() || l.stopping || l.actual.State == runstate.Exited
+		if isEnding || !l.crashes.AreFrequent() {
 			continue
 		}
 		if l.actual.State != runstate.Backoff && l.crashes.AreOver(now) {

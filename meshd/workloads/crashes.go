@@ -40,7 +40,8 @@ func (v *views) hasBeenGood(view *workloadView, spec *workload.Spec) bool {
 // memory limit would be the same there.
 func (l *localInstance) keepsExiting() bool {
 	hitsItsLimit := l.spec.MemoryMiB != 0 && l.actual.OOMKills > l.streak.oomKills
-	return l.exists() && l.actual.State == runstate.Backoff && l.actual.Restarts >= exitsMin && !hitsItsLimit
+	isBetweenAttempts := l.exists() && l.actual.State == runstate.Backoff
+	return isBetweenAttempts && l.actual.Restarts >= exitsMin && !hitsItsLimit
 }
 
 // noteLaunch learns from a report of runnerd whether this host can launch programs at all. It counts as unable from its failure to

@@ -291,7 +291,9 @@ func (g *gaps) isAboutToMove(view *workloadView) bool {
 	}
 
 	for cell, i := range view.instances() {
-		if to := g.ownership.movingTo(view, i.Slot); to != 0 && to != cell && i.IsRunning() && g.isReachable(cell) {
+		to := g.ownership.movingTo(view, i.Slot)
+		isMovingAway := to != 0 && to != cell
+		if isMovingAway && i.IsRunning() && g.isReachable(cell) {
 			return true
 		}
 	}

@@ -19,7 +19,8 @@ func (s *shard) Set(text string) error {
 	}
 
 	_, err := fmt.Sscanf(text, "%d/%d", &s.number, &s.count)
-	if err != nil || s.String() != text || s.number < 1 || s.number > s.count {
+	isWellFormed := err == nil && s.String() == text
+	if !isWellFormed || s.number < 1 || s.number > s.count {
 		return errors.New("want a number and a count, such as 2/4")
 	}
 	return nil

@@ -59,7 +59,12 @@ func (v *volume) isExhausted() bool {
 
 // isOutOfSpace reports whether writes wait for space, or soon may. The caller holds the mutex.
 func (v *volume) isOutOfSpace() bool {
-	return v.room.isKnown && (v.room.Blocked > 0 || v.room.hasRunOut || v.awaitsSpace() || v.isExhausted())
+	if !v.room.isKnown {
+		return false
+	}
+
+	writesWait := v.room.Blocked > 0 || v.room.hasRunOut
+	return writesWait || v.awaitsSpace() || v.isExhausted()
 }
 
 // awaitsSpace reports whether the volume is not mounted because its disks are full. The caller holds the mutex.
@@ -67,7 +72,8 @@ func (v *volume) awaitsSpace() bool { return v.mount != nil && v.mount.lacksSpac
 
 // isJammed reports whether the volume has been unable to store any change for a while. The caller holds the mutex.
 func (v *volume) isJammed() bool {
-	return v.replica != nil && v.room.isKnown && v.room.Blocked > 0 && v.space.IsJammed()
+	isBlocked := v.room.isKnown && v.room.Blocked > 0
+	return v.replica != nil && isBlocked && v.space.IsJammed()
 }
 
 // admitMount decides whether the kernel may mount the file system. A mount that waits for space cannot be killed, and blocks sync(2) for
@@ -120,7 +126,8 @@ func (v *volume) maintainSpace(want *blockpb.Desired, status *replica.Status) {
 	v.room.Room = room
 	v.room.isKnown = true
 	isOverdue := room.Blocked > noSpaceTimeout || (isClosing && room.Blocked > noSpaceTimeoutClosing)
-	if m != nil && !m.aborted && isOverdue && m.hasWriters() {
+	isMounted := m != nil && !m.aborted
+	if isMounted && isOverdue && m.hasWriters() {
 		slog.Error("writes have waited too long for disk space", "volume", v.group, "cell", room.Cell, "waited", room.Blocked)
 		v.room.hasRunOut = true
 		v.abortMount()

@@ -216,7 +216,8 @@ func (v *volume) suggestDeletion(h *blockpb.History) {
 	const worthMiB = 16
 
 	protected := v.usage.ranking.protected()
-	if len(protected) == 0 || v.isJammed() || (h.ProtectedMib < worthMiB && !v.isOutOfSpace()) {
+	isWorthIt := h.ProtectedMib >= worthMiB || v.isOutOfSpace()
+	if len(protected) == 0 || v.isJammed() || !isWorthIt {
 		return
 	}
 

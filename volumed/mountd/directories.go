@@ -86,7 +86,8 @@ func (g *guardian) refresh(holders []int) {
 
 	isRetryDue := len(g.problems) > 0 && time.Since(g.tried) > guardRetry
 	isCheckDue := len(g.list) > 0 && time.Since(g.tried) > guardCheck
-	if g.isRunning || (!g.isPending && !isRetryDue && !isCheckDue) {
+	isDue := g.isPending || isRetryDue || isCheckDue
+	if g.isRunning || !isDue {
 		return
 	}
 

@@ -88,7 +88,8 @@ func (g *group) explainShortage(err error) error {
 
 	// The request may have waited for space until its mount was aborted. The client's next request needs the next mount.
 	listing, _ := g.list(g.ctx) // without blockd, err stays as it is
-	for began := time.Now(); listing.IsOutOfSpace && !listing.IsOwner && !listing.IsStarved && time.Since(began) < remountTimeMax; {
+	awaitsMount := func() bool { return listing.IsOutOfSpace && !listing.IsOwner && !listing.IsStarved }
+	for began := time.Now(); awaitsMount() && time.Since(began) < remountTimeMax; {
 		time.Sleep(restartWait / 10)
 		listing, _ = g.list(g.ctx)
 	}

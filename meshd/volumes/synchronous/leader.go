@@ -80,7 +80,8 @@ func (g *group) updateLeader() {
 
 	// A volume leaves a full disk only for one with space, or it would go back and forth; see shouldLeaveFullDisk.
 	lacksSpace := g.local.ShortCell != 0
-	if g.local.Serving || needsRepair || lacksSpace || g.local.Problem == "" {
+	failsToMount := !g.local.Serving && g.local.Problem != ""
+	if !failsToMount || needsRepair || lacksSpace {
 		l.mountsOK = now
 	}
 

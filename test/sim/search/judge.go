@@ -211,7 +211,8 @@ func (j *judge) checkStart(_ *sim.World, _ *sim.Node, action runstate.Action) er
 // service without volumes before it stops that service, so nothing waits for it.
 func (j *judge) checkStop(h *host, key string) {
 	s := j.serviceByKey(key)
-	if s == nil || len(j.events) != 1 || (!h.IsShuttingDown() && !h.has("drain")) {
+	isPlanned := h.IsShuttingDown() || h.has("drain")
+	if s == nil || len(j.events) != 1 || !isPlanned {
 		return
 	}
 
@@ -475,7 +476,8 @@ func (j *judge) budget(s *service) (total time.Duration) {
 // dependantsStopTime returns for how long the handover of a service's volumes waits for the services that stop before it.
 func (j *judge) dependantsStopTime(s *service) (total time.Duration) {
 	for _, other := range j.services {
-		if s.hasVolumes() && other.hasVolumes() && !other.spec.Job && j.requires(other, s) {
+		isDependant := !other.spec.Job && j.requires(other, s)
+		if isDependant && s.hasVolumes() && other.hasVolumes() {
 			total += stopTime
 		}
 	}

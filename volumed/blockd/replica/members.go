@@ -148,7 +148,8 @@ func (r *Replica) leavesTwoVoters(c change) bool {
 // dead for a second.
 func (r *Replica) confirmSpare(answered uint64) {
 	leaving := r.members.leaving
-	if leaving == 0 || answered == leaving || !r.isVoter(answered) || !r.leading() || !r.mayChange() {
+	isRemainingSpare := leaving != 0 && answered != leaving && r.isVoter(answered)
+	if !isRemainingSpare || !r.leading() || !r.mayChange() {
 		return
 	}
 
@@ -161,7 +162,8 @@ func (r *Replica) confirmSpare(answered uint64) {
 // logFirstTicket is called after each event. The ticket names the leader, because asking a witness takes time.
 func (r *Replica) logFirstTicket() {
 	state := &r.store.State
-	if !state.Ticket.Exists() && state.CountVoters() == 2 && r.leading() && r.mayChange() {
+	needsTicket := !state.Ticket.Exists() && state.CountVoters() == 2
+	if needsTicket && r.leading() && r.mayChange() {
 		r.proposeChange(ticketChange(store.Ticket{Replica: r.id}))
 	}
 }

@@ -283,7 +283,8 @@ func (s *Space) Maintain(mayRescue bool) {
 	}
 
 	isStarved := isKnown && limit.Limit <= starvedLimit
-	if isStarved || (isKnown && (s.refused > 0 || !s.meetsDemand(limit.Limit))) {
+	isShort := isKnown && (s.refused > 0 || !s.meetsDemand(limit.Limit))
+	if isStarved || isShort {
 		s.blocked = cmp.Or(s.blocked, s.now())
 	} else {
 		s.blocked = 0
