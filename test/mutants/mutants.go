@@ -27,7 +27,7 @@ var mutants = []mutant{
 	{
 		name:  "move-reads-any-volume",
 		file:  "cli/move/sources.go",
-		edits: []edit{{"from.isMissing || hasLabel ||", "from.isMissing || hasLabel || from.volume != \"\" ||"}},
+		edits: []edit{{"hasLabel || isInProject", "hasLabel || isInProject || from.volume != \"\""}},
 		suite: suite{"cli/move", "TestRefusals"},
 	},
 	{
