@@ -98,8 +98,10 @@ func TestUnitsAreHardened(t *testing.T) {
 
 // Older versions of systemd build a private /dev below /tmp.
 func TestDaemonsCanStartOnAFullDisk(t *testing.T) {
-	for _, name := range []string{"meshd", "runnerd", "bpfd", "gwd", "edged", "volumed", "blockd", "mountd", "notifyd", "controld", "backup"} {
-		if unit := "colloid-" + name + ".service"; len(values(t, unit, "PrivateDevices")) > 0 {
+	units, _ := filepath.Glob("colloid-*.service")
+	for _, unit := range units {
+		needsSpaceAnyway := unit == "colloid-witness.service" // it stores each ticket
+		if !needsSpaceAnyway && len(values(t, unit, "PrivateDevices")) > 0 {
 			t.Errorf("%s has PrivateDevices: use DevicePolicy=closed", unit)
 		}
 	}
