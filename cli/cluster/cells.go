@@ -113,7 +113,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 
 	status, err := client.AgreeOnStatus(s, "cell "+id, func(status client.Agreed) any {
 		cell, _ := client.FindCell(status.Cells, id)
-		return []any{status.Cell.Cluster, cell.ID, cell.State, cell.Self}
+		return []any{status.Cell.Cluster, cell.ID, cell.State, cell.Unreached, cell.Self}
 	})
 	if err != nil {
 		return err
@@ -123,7 +123,10 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 	if err != nil {
 		return err
 	}
-	if cell.State == "alive" || cell.State == "leaving" || cell.Self {
+
+	// A host that is in a minority declares no other host dead. meshd decides whether it has waited long enough.
+	isAnswering := cell.State == api.MemberAlive && !cell.Unreached
+	if isAnswering || cell.State == api.MemberLeaving || cell.Self {
 		return exit.Errorf(exit.Failed, "cell %s is %s\n  Run `colloid cells leave` on that machine.", cell.ID, output.Printable(string(cell.State)))
 	}
 	if cell.State == "gone" {

@@ -271,6 +271,35 @@ func TestConnectToUnresponsiveAddress(t *testing.T) {
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
+// The last of three cells declares no peer dead, but its operator must be able to replace the others.
+func TestAnIsolatedCellForgetsThePeersThatItCannotReach(t *testing.T) {
+	w := cluster(t, sim.Options{Seed: 9, Cells: 3})
+	survivor, lost := w.Node(0), w.Nodes()[1:]
+	ids := []wire.CellID{lost[0].ID(), lost[1].ID()}
+	forget := func(id wire.CellID) cell.Response {
+		return ask(t, w, survivor, cell.Request{Code: api.CodeForget, Payload: binary.BigEndian.AppendUint64(nil, uint64(id))})
+	}
+
+	lost[0].PowerOff()
+	lost[1].PowerOff()
+	w.Run(8 * time.Second)
+	if r := forget(ids[0]); r.Errno != api.ErrorInvalid {
+		t.Fatalf("forgot a cell during a short outage: %+v", r)
+	}
+
+	w.Run(2 * time.Minute)
+	for _, id := range ids {
+		if r := forget(id); r.Status != api.OK {
+			t.Fatalf("forget: %+v", r)
+		}
+	}
+
+	w.Run(2 * time.Second)
+	if count := survivor.Cell().AliveCount(); count != 1 {
+		t.Fatalf("the survivor counts %d cells", count)
+	}
+}
+
 // Only dead or leaving cells can be forgotten, and not by themselves.
 func TestForgetRequiresDeadOrLeavingCell(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 9, Cells: 3})
