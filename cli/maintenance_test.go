@@ -39,6 +39,17 @@ func TestRemovingAKeyWithoutAClusterFileFailsWhileAnOperatorLineRemains(t *testi
 	}
 }
 
+func TestAPrefixNamesTheOtherProjectsThatItCovers(t *testing.T) {
+	l := newLaptop(t)
+	c := l.cluster()
+	c.Adjust = func(status *api.Status) {
+		status.Workloads = append(status.Workloads, api.WorkloadStatus{Key: "spread.shop-billing-web", Project: "shop-billing"})
+	}
+
+	add := fmt.Sprint("trust add cron ", trusttest.Key("cron"), " --prefix shop- --root-key root.key")
+	l.run(c, add).ExpectError(t, exit.OK, "also workloads of shop-billing")
+}
+
 func TestAResumedRebootCountsOnTheHostThatItUncordons(t *testing.T) {
 	l := newLaptop(t)
 	first, busy := clitest.CellID("host1"), clitest.CellID("host2")

@@ -50,6 +50,66 @@ var plannedMutants = []mutant{
 		edits: []edit{{"r.logFirstTicket()", ""}},
 		suite: suite{"volumed/blockd/replica", "TestTheSpareMayDie"},
 	},
+	{
+		name:  "planned-reboot-moves-a-project-twice",
+		file:  "cli/provision/reboot_plan.go",
+		edits: []edit{{"a.instances()-b.instances(), ", ""}},
+		suite: suite{"cli/provision", "TestTheBusiestHostIsRebootedLast"},
+	},
+	{
+		name:  "planned-useless-edge-looks-healthy",
+		file:  "addons/edged/edged.go",
+		edits: []edit{{"d.unhealthy.Load() || d.isUseless.Load()", "d.unhealthy.Load()"}},
+		suite: suite{"addons/edged", "TestAnEdgeWithoutMeshd"},
+	},
+	{
+		name:  "planned-forget-gives-data-up-unasked",
+		file:  "cli/cluster/protections.go",
+		edits: []edit{{"losesProtection || losesData", "losesProtection || (losesData && false)"}},
+		suite: suite{"cli/cluster/commandtest", "TestForgetAsks"},
+	},
+	{
+		name:  "planned-last-host-cannot-forget",
+		file:  "meshd/cell/command.go",
+		edits: []edit{{" && !c.hasGivenUpOn(id)", ""}},
+		suite: suite{"meshd/cell", "TestAnIsolatedCellForgets"},
+	},
+	{
+		name:  "planned-new-host-lacks-the-backups",
+		file:  "cli/provision/named_files.go",
+		edits: []edit{{"if !isDestination || ", "if isDestination || true || "}},
+		suite: suite{"cli/provision", "TestAJoiningHostIsChecked"},
+	},
+	{
+		name:  "planned-old-state-raises-no-alarm",
+		file:  "meshd/cell/status.go",
+		edits: []edit{{"c.outdatedAlarm(add)", ""}},
+		suite: suite{"test/sim", "TestACellThatBootsAlone"},
+	},
+	{
+		name:  "planned-advice-names-a-failed-release",
+		file:  "cli/deploy/release.go",
+		edits: []edit{{" && d.hasWorked(project, ended)", ""}},
+		suite: suite{"cli/deploy/commandtest", "TestAFailedReleaseIsNoWayBack"},
+	},
+	{
+		name:  "planned-removed-key-keeps-its-line",
+		file:  "cli/provision/operators.go",
+		edits: []edit{{"return isLost\n", "return false\n"}},
+		suite: suite{"cli/provision", "TestAKeyLosesItsOperatorLines"},
+	},
+	{
+		name:  "planned-pattern-looks-like-one-project",
+		file:  "cli/client/patterns.go",
+		edits: []edit{{"matches && w.Project != project", "matches && w.Project == project"}},
+		suite: suite{"cli", "TestAPrefixNamesTheOtherProjects"},
+	},
+	{
+		name:  "planned-project-takes-a-previews-files",
+		file:  "cli/workloads/boundary.go",
+		edits: []edit{{"if b.mayOwn(group, all) {", "if true {"}},
+		suite: suite{"cli/workloads", "TestUnusedGroupsSupplyOnly"},
+	},
 }
 
 func init() { mutants = append(mutants, plannedMutants...) }

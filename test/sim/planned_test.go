@@ -67,40 +67,45 @@ func TestShutdown_APinnedServiceStays(t *testing.T) {
 
 // The lead leaves at once, which is a reason to replace the other members. Their host must still stop them in its own order.
 func TestShutdown_AChainStopsInOrderAfterItsLeadHasLeft(t *testing.T) {
-	eachSite(t, 3, Machine{}, func(s site) {
-		keys := []string{
-			s.addService("p", "spread", "worker", stopsIn(10), dependsOn("p-api")),
-			s.addService("p", "stateful", "api", stopsIn(3), dependsOn("p-queue")),
-			s.addService("p", "stateful", "queue", stopsIn(3)),
-			s.addService("p", "stateful", "a-lead"),
-		}
-		n := s.hostOf(keys...)
-		s.pass(20 * time.Second)
+	t.Parallel()
+	for _, kinds := range [][2]string{{"stateful", "stateful"}, {"stateful", "spread"}, {"spread", "stateful"}, {"spread", "spread"}} {
+		t.Run(kinds[0]+" on "+kinds[1], func(t *testing.T) {
+			eachSite(t, 3, Machine{}, func(s site) {
+				keys := []string{
+					s.addService("p", "spread", "worker", stopsIn(10), dependsOn("p-api")),
+					s.addService("p", kinds[0], "api", stopsIn(3), dependsOn("p-queue")),
+					s.addService("p", kinds[1], "queue", stopsIn(3)),
+					s.addService("p", "stateful", "a-lead"),
+				}
+				n := s.hostOf(keys...)
+				s.pass(20 * time.Second)
 
-		s.expectStopOrder(n, keys[:3]...)
-		n.ShutDown()
-		s.awaitDeparture(n, keys...)
-	})
+				s.expectStopOrder(n, keys[:3]...)
+				n.ShutDown()
+				s.awaitDeparture(n, keys...)
+			})
+		})
+	}
 }
 
 func TestDrain_AServerStopsBeforeItsDatabase(t *testing.T) {
 	eachSite(t, 3, Machine{}, func(s site) {
-		keys := []string{
-			s.addService("p", "stateful", "server", stopsIn(2), dependsOn("p-db")),
-			s.addService("p", "stateful", "db"),
-		}
-		n := s.hostOf(keys...)
+		db := s.addService("p", "stateful", "db")
+		n := s.hostOf(db)
 		s.pass(20 * time.Second)
 
-		// The destination needs longer for the image of the server, so the handover of the database begins first.
-		for _, other := range s.nodes {
-			delete(other.host.here, imageLingers)
-			other.host.Fetch = 3 * time.Second
+		// The destination is still fetching the image of the server, so the handover of the database begins first.
+		for _, other := range s.allBut(n) {
+			other.host.Fetch = 10 * time.Second
 		}
+		server := s.addService("p", "stateful", "server", stopsIn(2), dependsOn("p-db"), func(w *workload.Spec) {
+			w.Runtime, w.Image = workload.RuntimeOCI, programRegistry+w.Image
+		})
+		s.hostOf(server, db)
 
-		s.expectStopOrder(n, keys...)
+		s.expectStopOrder(n, server, db)
 		s.first().Drain(n, true)
-		s.awaitDeparture(n, keys...)
+		s.awaitDeparture(n, server, db)
 	})
 }
 
