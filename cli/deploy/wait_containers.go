@@ -55,6 +55,8 @@ func (w *waiter) pollContainers(ctx context.Context, specs map[string]*workload.
 			if err := w.checkCanRun(ctx, status, now, specs[key]); err != nil {
 				return nil, err
 			}
+		case specs[key].StoppedReplicas > 0 && !now.Stopped:
+			return nil, exit.Errorf(exit.NeedsOperator, "%s was started again before it had stopped", client.NameOf(key))
 		}
 
 		pending = append(pending, client.NameOf(key))
