@@ -95,7 +95,7 @@ func startHostsWith(t *testing.T, options cluster.HostsOptions) hostsFixture {
 		t.Fatal(err)
 	}
 
-	testenv.Admit(t, testenv.Heavy)
+	testenv.Admit(t, testenv.Hosts)
 	options.Name = "colloid-e2e"
 	options.Binaries = binaries
 	hosts, err := cluster.StartHosts(t.Context(), options)
