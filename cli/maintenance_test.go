@@ -3,12 +3,14 @@ package cli_test
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
 	"colloid.net/test/clitest"
@@ -48,6 +50,48 @@ func TestAPrefixNamesTheOtherProjectsThatItCovers(t *testing.T) {
 
 	add := fmt.Sprint("trust add cron ", trusttest.Key("cron"), " --prefix shop- --root-key root.key")
 	l.run(c, add).ExpectError(t, exit.OK, "also workloads of shop-billing")
+}
+
+// Each move from Docker extends the key of root, whose cron jobs may be changing another project at that moment.
+func TestOnlyALossOfRightsSignsTheWorkloadsAgain(t *testing.T) {
+	l := newLaptop(t)
+	c := l.cluster()
+	add := func(flags string) (isNewEpoch bool) {
+		t.Helper()
+		epoch := c.Store.Epoch
+		l.run(c, fmt.Sprint("trust add cron ", trusttest.Key("cron"), " --root-key root.key ", flags)).ExpectError(t, exit.OK)
+		for _, s := range slices.SortedFunc(slices.Values(c.Signed), trust.Compare) {
+			_, _ = c.Store.Add(s) // those that preceded their roster
+		}
+		return c.Store.Epoch != epoch
+	}
+
+	for _, flags := range []string{"--prefix a-", "--prefix a-,b-", "--prefix a-,b-", "--prefix c-,b-,a- --port 81 --host c.test"} {
+		if add(flags) {
+			t.Errorf("%s has begun an epoch", flags)
+		}
+	}
+	if o, _ := c.Store.Operator(trusttest.Key("cron")); len(o.Prefixes) != 3 {
+		t.Errorf("the entry is %+v", o)
+	}
+
+	for _, flags := range []string{"--prefix a-,b-,c- --port 81", "--prefix a-,b-,c-", "--prefix a-", "--prefix a- --max-memory 1gb"} {
+		if !add(flags) {
+			t.Errorf("%s has begun no epoch", flags)
+		}
+	}
+}
+
+func TestAStopEndsIfTheServiceIsStartedAgain(t *testing.T) {
+	l := newLaptop(t)
+	c := l.cluster()
+	c.Adjust = func(status *api.Status) {
+		web := client.FindWorkload(status, "spread.blog-web")
+		web.Stopped, web.Replicas = false, 1
+		web.Instances = []api.InstanceInfo{{Digest: web.Digest, State: api.InstanceReady}}
+	}
+
+	l.run(c, "stop blog-web --timeout 10s").ExpectError(t, exit.NeedsOperator, "was started again")
 }
 
 func TestAResumedRebootCountsOnTheHostThatItUncordons(t *testing.T) {

@@ -1,6 +1,7 @@
 package security
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/ed25519"
@@ -72,6 +73,28 @@ func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operato
 	}
 
 	return r, nil
+}
+
+// amend makes a roster follow one of the same epoch. A changed entry gets a higher revision, and the others stay as they are.
+func (r roster) amend(current *trust.Store, root ed25519.PrivateKey) error {
+	for i, s := range r {
+		heads := current.Heads[s.Subject]
+		if len(heads) == 0 {
+			continue
+		}
+		if len(heads) == 1 && bytes.Equal(heads[0].Value, s.Value) {
+			r[i] = heads[0]
+			continue
+		}
+
+		// With the clock, two admins who extend one entry at once do not choose the same revision.
+		s.Revision = uint64(time.Now().UnixMilli())
+		s.Supersede(heads)
+		if err := s.Sign(root); err != nil {
+			return exit.Errorf(exit.Usage, "%s is too large\n  Use fewer or shorter prefixes.", s.Subject)
+		}
+	}
+	return nil
 }
 
 // publishRoster stores a roster. If it begins an epoch, the current statements are signed again first, and the
@@ -208,7 +231,10 @@ func errOperatorName(name string) error {
 	return exit.Errorf(exit.Usage, "invalid operator name %.80q\n  Use a-z, 0-9 and -.", name)
 }
 
+// add lists an operator, in place of any other with that name. Only a loss of rights begins an epoch, because that signs all
+// workloads again, and so undoes the changes that others make meanwhile.
 func (e *rosterEdit) add(o trust.Operator) error {
+	e.operators = slices.DeleteFunc(e.operators, o.Extends)
 	e.remove(o.Name)
 	if err := o.Check(); err != nil {
 		return exit.Errorf(exit.Usage, "%w", err)
@@ -264,6 +290,9 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 
 	r, invalid := signRoster(root, l.Cluster, epoch, e.operators, l.Control())
 	err = cmp.Or(err, invalid)
+	if err == nil && epoch == l.Epoch {
+		err = r.amend(l, root)
+	}
 	if err == nil {
 		err = save(slices.Concat(chain, r, disablings))
 	}

@@ -59,6 +59,23 @@ func (o Operator) Check() error {
 	return nil
 }
 
+// Extends reports whether o is an earlier entry with at most further prefixes, hosts, ports and addresses. Then every statement
+// that was valid stays valid. That is not so for a further project to copy; see OwnsCopy.
+func (o Operator) Extends(earlier Operator) bool {
+	isSameKey := o.Name == earlier.Name && o.Key == earlier.Key && o.Role == earlier.Role
+	hasSameLimits := o.MaxMemory == earlier.MaxMemory && o.MaxVolumeSize == earlier.MaxVolumeSize
+	if !isSameKey || !hasSameLimits || !slices.Equal(o.Copies, earlier.Copies) {
+		return false
+	}
+
+	hasNames := containsAll(o.Prefixes, earlier.Prefixes) && containsAll(o.Hosts, earlier.Hosts)
+	return hasNames && containsAll(o.Ports, earlier.Ports) && containsAll(o.VIPs, earlier.VIPs)
+}
+
+func containsAll[E comparable](all, some []E) bool {
+	return !slices.ContainsFunc(some, func(e E) bool { return !slices.Contains(all, e) })
+}
+
 // Covers reports whether a name has one of the operator's prefixes.
 func (o Operator) Covers(name string) bool {
 	return slices.ContainsFunc(o.Prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })

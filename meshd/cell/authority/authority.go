@@ -57,6 +57,8 @@ type refusal struct {
 	*trust.Statement
 	reason error
 	since  clock.Instant // 0 if it was part of the state at boot
+
+	isUndone bool // it was in effect, until an older change was signed again for a new roster
 }
 
 // Controller implements controller.Controller and controller.Authority.
@@ -286,10 +288,12 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 		return false
 	}
 
-	// s may have displaced a newer change that the control plane of an earlier epoch acknowledged. That change is lost.
+	// s may have displaced a newer change, which was acknowledged after the signer of s had read the state. That change is lost.
+	// The first leader of a control plane chooses stamps of its own.
 	for _, old := range replaced {
-		if c.fromEarlierPlane(old) && old.Stamp > s.Stamp {
-			c.refused[old.Slot()] = refusal{Statement: old, since: c.host.Now()} // Status reports it as discarded
+		isSignedAgain := c.fromEarlierPlane(old) || (old.Epoch < s.Epoch && !c.bundles.enabled)
+		if isSignedAgain && old.IsWorkload() && old.Stamp > s.Stamp {
+			c.refused[old.Slot()] = refusal{Statement: old, since: c.host.Now(), isUndone: true}
 		}
 	}
 
@@ -379,7 +383,13 @@ func (c *Controller) addUnlessBlocked(s *trust.Statement) (changed bool, err err
 
 // refuse keeps s for retry. It records the time only for a refusal that should raise an alarm; see add for fresh.
 func (c *Controller) refuse(s *trust.Statement, reason error, fresh bool) {
-	r := refusal{Statement: s, reason: reason, since: c.refused[s.Slot()].since}
+	r := c.refused[s.Slot()]
+	r.Statement, r.reason = s, reason
+	if r.isUndone {
+		c.refused[s.Slot()] = r
+		return
+	}
+
 	pastEpoch := s.Epoch < c.trustStore.Epoch
 	inTransition := c.transitionEnds != clock.Never
 	overtakenByRoster := pastEpoch && inTransition && !c.fromEarlierPlane(s)

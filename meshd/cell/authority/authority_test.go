@@ -281,6 +281,27 @@ func TestRevisionThatOutlivesItsKeyIsCritical(t *testing.T) {
 	}
 }
 
+// The admin has read the workload before its last change.
+func TestAChangeThatANewRosterUndoesRaisesAnAlarm(t *testing.T) {
+	c := newSignedCell()
+	stamped := func(stamp trust.ID, epoch uint64) func(*trust.Statement) {
+		return func(s *trust.Statement) { s.Stamp, s.Epoch = stamp, epoch }
+	}
+
+	c.receive(c.sign("admin", web, "stopped", stamped(10, 1)))
+	c.receive(c.sign("admin", web, "stopped", stamped(10, 2)))
+	c.receive(c.sign("admin", web, "started", stamped(20, 1)))
+	c.receive(roster("root", 2)...)
+	c.expectSpec(t, web, "stopped")
+	c.Run(alarmAfter + time.Second)
+	c.expectAlarm(t, "critical: discarded a change of "+web)
+
+	c.receive(c.sign("admin", web, "started", stamped(30, 2)))
+	if alarms := c.Alarms(); alarms != "" {
+		t.Errorf("alarms after the change was repeated: %q", alarms)
+	}
+}
+
 func TestRevisionOfARemovedKeyDoesNotSpread(t *testing.T) {
 	c := newSignedCell()
 	late := c.sign("shop", "spread.shop-back", "v1")

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/store/schema"
@@ -125,16 +126,16 @@ func (c *Controller) refusalAlarm(alarm func(api.Alarm)) {
 		if !r.alarmDue(now) || c.trustStore.Obsolete(r.Statement) {
 			continue
 		}
-		if !c.fromEarlierPlane(r.Statement) {
+		if !r.isUndone && !c.fromEarlierPlane(r.Statement) {
 			alarm(api.AlarmTrustChangeIgnored.Critical(fmt.Sprintf("ignored a signed change of %s: %v", r.Subject, r.reason),
 				hintIgnored))
 			return
 		}
 
 		// A change from an earlier epoch is lost only if no later revision has replaced it.
-		if heads := c.trustStore.Heads[r.Subject]; len(heads) == 0 || heads[0].Stamp < r.Stamp {
+		if !slices.ContainsFunc(c.trustStore.Heads[r.Subject], func(head *trust.Statement) bool { return head.Stamp >= r.Stamp }) {
 			alarm(api.AlarmTrustChangeIgnored.Critical(
-				"discarded a change of "+r.Subject+" from an earlier epoch of the control plane",
+				"discarded a change of "+r.Subject+" that was made while the operators or the control plane changed",
 				hintIgnored))
 			return
 		}
