@@ -114,6 +114,8 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		return err
 	}
 
+	isDump := arguments[0] == "dump"
+
 	// Reading a backup needs no temporary files. If restic does need one, it only reports a missing directory.
 	unprepared := os.MkdirAll(r.temporaryDirectory(), 0o700)
 	defer func() {
@@ -144,7 +146,7 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		"RESTIC_CACHE_DIR=" + filepath.Join(r.directory, "cache"), "TMPDIR=" + r.temporaryDirectory(), "HOME=" + r.directory,
 	}
 
-	messages := &tail{giveUp: cancel}
+	messages := &tail{giveUp: cancel, needsAllData: isDump}
 	if input != nil {
 		command.Stdin = input
 	}
@@ -203,14 +205,21 @@ func (r *repository) runWithin(ctx context.Context, limit time.Duration, output 
 // tail keeps the end of a program's messages.
 type tail struct {
 	text   []byte
-	giveUp context.CancelCauseFunc // called with a cannotOpen
+	giveUp context.CancelCauseFunc // called with a cannotOpen or errMissingData
+
+	needsAllData bool // unlike a check, the command is of no use once a file is missing
 }
 
 // retriedOpen matches a failure to open the repository. Since version 0.18, restic repeats that for 15 minutes, even if the
 // bucket does not exist.
 var retriedOpen = regexp.MustCompile(`Stat\(<config/\w*>\) returned error, retrying after \S+ (.*)\n`)
 
-// openAttempts is how often restic may try to open the repository.
+// retriedLoad matches the loss of a file with data. Before version 0.17, restic asks for it again for a minute and a half.
+var retriedLoad = regexp.MustCompile(`Load\(<data/\w+>.* returned error, retrying after .*(does not exist|no such file or directory)`)
+
+var errMissingData = errors.New("a file of the repository is missing")
+
+// openAttempts is how often restic may try to open the repository, or a file that is missing.
 const openAttempts = 2
 
 // cannotOpen is the cause of such a failure. It reads like the error of earlier versions.
@@ -225,6 +234,9 @@ func (t *tail) Write(p []byte) (int, error) {
 
 	if failures := retriedOpen.FindAllSubmatch(t.text, -1); len(failures) >= openAttempts {
 		t.giveUp(cannotOpen(failures[len(failures)-1][1]))
+	}
+	if t.needsAllData && len(retriedLoad.FindAll(t.text, -1)) >= openAttempts {
+		t.giveUp(errMissingData)
 	}
 
 	return len(p), nil

@@ -75,6 +75,23 @@ func TestFailedSourceLeavesNoSnapshot(t *testing.T) {
 	}
 }
 
+func TestADumpDoesNotWaitForAMissingFile(t *testing.T) {
+	testenv.Full(t)
+	r := newRepository(t, "destination "+t.TempDir())
+	roundTrip(t, r)
+	c, err := r.list(t.Context())
+	if err := errors.Join(err, os.RemoveAll(r.policy.Destination+"/data"), os.RemoveAll(r.directory+"/cache")); err != nil {
+		t.Fatal(err)
+	}
+
+	// Newer versions of restic give up by themselves.
+	err = r.dump(t.Context(), c[0].snapshots[api.BackupDefinitions], api.BackupDefinitions, io.Discard)
+	if err == nil || (strings.Contains(err.Error(), "retrying") && !errors.Is(err, errMissingData)) {
+		t.Errorf("got %v", err)
+	}
+	t.Log(err)
+}
+
 func TestSFTP(t *testing.T) {
 	testenv.AfterGate(t)
 	if _, err := os.Stat("/usr/sbin/sshd"); err != nil || !testenv.Has(testenv.Mounts) {
