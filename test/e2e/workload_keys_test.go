@@ -93,6 +93,7 @@ func TestContainerKeysTakeEffect(t *testing.T) {
 	}
 
 	c.restartWith(c.Cells[0], "--hostname", "first")
+	c.awaitOneCluster()
 	mount := fmt.Sprintf("mount %s /b host=first", bound)
 
 	c.push("web:1", "one", nil)
