@@ -23,12 +23,12 @@ func (t Trash) Remove(directory string) error {
 	if _, err := os.Lstat(directory); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err := os.MkdirAll(t.Directory, DirectoryMode); err != nil {
-		return err
-	}
 
 	name := filepath.Base(directory) + "-" + Nonce()
-	err := unix.Rename(directory, filepath.Join(t.Directory, name))
+	err := os.MkdirAll(t.Directory, DirectoryMode)
+	if err == nil {
+		err = unix.Rename(directory, filepath.Join(t.Directory, name))
+	}
 	if errors.Is(err, unix.ENOSPC) { // a full disk may have no space for the new name
 		return os.RemoveAll(directory)
 	}

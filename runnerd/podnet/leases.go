@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"net/netip"
 	"os"
@@ -372,19 +373,17 @@ func (p *pool) checkPorts(name string, ports []workload.Port) error {
 }
 
 // drop releases a lease. Its kernel state must already be removed.
-func (p *pool) drop(name string) error {
-	l, known := p.leases[name]
-	if !known {
-		return nil
-	}
-
+func (p *pool) drop(name string) {
 	delete(p.leases, name)
-	if err := p.save(); err != nil {
-		p.leases[name] = l
-		return err
-	}
+	p.saveRemoval()
+}
 
-	return nil
+// saveRemoval is like save, but cannot fail, because removing a container is how a full disk gets space again. The next
+// runnerd releases whatever the file has too much.
+func (p *pool) saveRemoval() {
+	if err := p.save(); err != nil {
+		slog.Warn("cannot record a removal from the container network", "error", err)
+	}
 }
 
 func protocolName(p workload.Protocol) string {

@@ -368,9 +368,7 @@ func TestPoolAgainstASet(t *testing.T) {
 		for range rapid.IntRange(1, 40).Draw(rt, "steps") {
 			name := "n" + strconv.Itoa(rapid.IntRange(0, 19).Draw(rt, "name"))
 			if rapid.Bool().Draw(rt, "drop") {
-				if err := p.drop(name); err != nil {
-					rt.Fatal(err)
-				}
+				p.drop(name)
 			} else if _, err := p.take(name, lease{}); (err != nil) && len(p.leases) != p.capacity() {
 				rt.Fatalf("%d of %d: %v", len(p.leases), p.capacity(), err)
 			}

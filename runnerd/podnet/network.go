@@ -390,10 +390,8 @@ func (n *Network) release(name string) error {
 	if err := errors.Join(unplug(n.pool.bridge, name), n.removeNamespace(name)); err != nil {
 		return err
 	}
-	if err := n.pool.drop(name); err != nil {
-		return err
-	}
 
+	n.pool.drop(name)
 	delete(n.unreleased, name)
 	n.stopListening(name)
 	defer n.closeSockets(name) // after the rules, so that no other program gets a port that is still translated
@@ -468,12 +466,8 @@ func (n *Network) down() error {
 	}
 
 	_ = os.Remove(filepath.Join(n.options.Directory, directoryNamespaces))
-	before := *n.pool
 	n.pool.bridge = ""
-	if err := n.pool.save(); err != nil {
-		n.pool.bridge = before.bridge
-		return err
-	}
+	n.pool.saveRemoval()
 
 	n.options.Changed()
 	return nil

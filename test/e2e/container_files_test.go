@@ -47,6 +47,9 @@ func TestAlarmNamesTheContainerThatTakesTheDisk(t *testing.T) {
 	n.run(cell, 1, "exec", "shop-db", "dd", "if=/dev/zero", "of=/data/rows", "bs=1M")
 	n.await(cell, "an alarm about the volume", hasAlarm("mostly in /data"))
 	n.run(cell, 0, "exec", "shop-db", "test", "-s", "/data/rows")
+
+	// Deleting them needs no space, not even the little that runnerd has freed meanwhile.
+	_ = os.WriteFile(filepath.Join(directory, "rest"), make([]byte, 8<<20), 0o600)
 	n.run(cell, 0, "delete", "shop-db")
 	n.eventually("free space", func() error { return os.WriteFile(filepath.Join(directory, "filler"), make([]byte, 32<<20), 0o600) })
 	n.run(cell, 0, "-f", file, "up", "-d")
