@@ -132,7 +132,8 @@ func (p *publisher) update() {
 				return
 			}
 
-			p.update() // the requests may have changed meanwhile
+			s.checkNetwork() // it reports the ports that are in use, for which a deploy may be about to look
+			p.update()       // the requests may have changed meanwhile
 		})
 	})
 }
