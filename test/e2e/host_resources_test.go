@@ -64,7 +64,7 @@ services:
         sleep 1000
 `, c.in("box:1"), devices), 0o600))
 
-	f.run(f.Cells[0], 0, "up", "-d", "-f", compose)
+	f.run(f.Cells[0], 3, "up", "-d", "-f", compose) // no host has the devices yet
 	f.awaitOutput(f.Cells[0], "2 without the device", "status")
 	f.must(shellIn(devices, "mkdir -p bus/1; mknod -m 600 zero c 1 5; ln -s zero serial; mknod -m 600 bus/1/disk c 1 5; "+
 		"ln -s /dev/kmsg bus/escape"))

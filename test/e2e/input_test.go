@@ -175,6 +175,11 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The groups decide even for a user who has an operator's key.
+	if err := os.Chown(filepath.Join(f.Directory, "operator.key"), user, user); err != nil {
+		t.Fatal(err)
+	}
+
 	as := func(group ...uint32) func(arguments ...string) (cluster.Result, error) {
 		return func(arguments ...string) (cluster.Result, error) {
 			return cell.RunAs(t.Context(), syscall.Credential{Uid: user, Gid: user, Groups: group}, arguments...)
