@@ -33,3 +33,19 @@ func TestWaitOutlastsAPortThatIsPendingOnAnyHost(t *testing.T) {
 		t.Errorf("while the port is pending, the wait is %v", got)
 	}
 }
+
+func TestWaitOutlastsAnEdgeThatStillUsesTLS(t *testing.T) {
+	route := api.Route{Host: "shop.test", TLS: "none", Edges: map[string]api.RouteReport{
+		"edge": {States: map[string]string{"web": api.EndpointRouting}, Error: "no certificate"},
+	}}
+	status := &api.Status{Ingress: &api.Ingress{Routes: []api.Route{route}}}
+	edges := []api.Edge{{Cell: "edge"}}
+	if found := endpointObstacle(status, route, edges); found.text == "" {
+		t.Error("the route counts as served")
+	}
+
+	status.Ingress.Routes = append(status.Ingress.Routes, api.Route{Host: route.Host, Path: "/admin", TLS: "custom"})
+	if found := endpointObstacle(status, route, edges); found.text != "" {
+		t.Errorf("the certificate of another path yields %q", found.text)
+	}
+}

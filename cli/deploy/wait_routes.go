@@ -152,6 +152,8 @@ func endpointObstacle(status *api.Status, route api.Route, edges []api.Edge) obs
 	for _, edge := range edges {
 		report, name := route.Edges[edge.Cell], client.CellName(status, edge.Cell)
 		switch {
+		case stillHasTLS(status, route, report):
+			return obstacle{text: fmt.Sprintf("edge %s still redirects %s to HTTPS", name, route.Name())}
 		case hasEndpoint(report, api.EndpointRouting):
 		case hasEndpoint(report, api.EndpointEjected) && !edge.Suspected:
 			return obstacle{fmt.Sprintf("%s does not answer edge %s on port %d", route.Name(), name, route.Port), routeTolerance}
@@ -161,6 +163,13 @@ func endpointObstacle(status *api.Status, route api.Route, edges []api.Edge) obs
 	}
 
 	return obstacle{}
+}
+
+// stillHasTLS reports whether an edge has a certificate, or seeks one, for a host that no longer uses TLS.
+func stillHasTLS(status *api.Status, route api.Route, report api.RouteReport) bool {
+	needsCertificate := func(other api.Route) bool { return other.Host == route.Host && hasTLS(other) }
+	isAboutCertificate := !report.Expires.IsZero() || report.Error != ""
+	return isAboutCertificate && !slices.ContainsFunc(status.Ingress.Routes, needsCertificate)
 }
 
 // isUnanswered reports whether a workload has a route that fails, and has not worked since the latest rollout. Without
