@@ -75,6 +75,7 @@ func TestAServiceReplacesItsDataAcrossReleases(t *testing.T) {
 	testenv.Full(t)
 	needRestic(t)
 	t.Parallel()
+	testenv.Admit(t, testenv.Heavy)
 	if !inPrivateMounts(t) {
 		return
 	}
