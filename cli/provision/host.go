@@ -23,7 +23,7 @@ import (
 // Files that provisioning keeps on each host, besides its policy.
 const (
 	recordPath   = "/var/lib/colloid/" + applied.RecordName
-	revisionPath = "/var/lib/colloid/" + applied.RevisionName
+	revisionPath = "/etc/colloid/" + applied.RevisionName
 	relayHome    = "/var/lib/" + clusterfile.RelayUser
 	loginsPath   = relayHome + "/.ssh/authorized_keys"
 )

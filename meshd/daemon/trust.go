@@ -39,7 +39,7 @@ func (t *trustFiles) open(d *Daemon) authority.Config {
 func (t *trustFiles) watch() {
 	for d := t.daemon; ; <-idle.Next(time.Second) {
 		root, err := t.files.Pin()
-		cluster, revision := applied.Revision(filepath.Dir(d.options.Directory))
+		cluster, revision := applied.Revision(filepath.Dir(d.options.TrustPolicy))
 
 		var changed *trust.Store
 		var version uint64

@@ -17,12 +17,13 @@ import (
 	"colloid.net/internal/workload/syntax"
 )
 
-// The files are beside the state directories of the daemons.
+// The names of the files.
 const (
-	// RecordName is a JSON document that includes a Record. Only root can read it, because a digest would let others
-	// guess a password.
+	// RecordName is a JSON document that includes a Record. It lies beside the state directories of the daemons. Only root can
+	// read it, because a digest would let others guess a password.
 	RecordName = "cluster.json"
-	// RevisionName holds the cluster's ID and the number of the revision, with a space between them.
+	// RevisionName holds the cluster's ID and the number of the revision, with a space between them. It lies beside the
+	// policy files, because meshd sees no state directory but its own.
 	RevisionName = "cluster.revision"
 )
 
