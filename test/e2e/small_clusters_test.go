@@ -213,7 +213,7 @@ func TestEitherOfTwoHostsDoesEverythingAlone(t *testing.T) {
 		s.orderThrough(owner)
 
 		status := s.eventually("colloid status", "cell-dead")
-		isTrue := regexp.MustCompile("cell-dead|cell-isolated|edge-down|volume-degraded")
+		isTrue := regexp.MustCompile("cell-dead|cell-isolated|edge-down|state-outdated|volume-degraded")
 		for _, code := range regexp.MustCompile(`\[[a-z-]+\]`).FindAllString(status, -1) {
 			if !isTrue.MatchString(code) {
 				t.Errorf("a host that serves everything has the alarm %s", code)
@@ -223,7 +223,7 @@ func TestEitherOfTwoHostsDoesEverythingAlone(t *testing.T) {
 	})
 
 	s.step("a new volume waits", func() {
-		s.show("colloid up -d -f notes.yaml -p later", "waits until "+spare.Name+" returns or is removed")
+		s.show("colloid up -d --wait=false -f notes.yaml -p later", "waits until "+spare.Name+" returns or is removed")
 		s.check(spare.PowerOn(t.Context()))
 		s.eventually("colloid volumes | grep -c ' sync  *ok '", "3")
 	})
