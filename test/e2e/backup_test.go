@@ -279,7 +279,7 @@ func TestBackupOfStoppedWorkloads(t *testing.T) {
 			f.expectServed(2)
 
 			f.deleteAll()
-			f.backup(0, "restore", "--all")
+			f.backup(0, "restore", "--all", "--yes")
 			f.awaitStatus("a stopped workload", func(s *api.Status) bool { return s.Workloads[0].Replicas == 0 })
 			f.run(f.Cells[0], 0, "start", "db")
 			f.expectServed(2)
@@ -309,11 +309,19 @@ func (f *backupFixture) awaitRestic(argument string) (host *cluster.Cell, pid in
 	return nil, 0
 }
 
+// findRestic looks only once at each process, because on a busy machine a short command could end during a longer search.
 func (f *backupFixture) findRestic(argument string) (host *cluster.Cell, pid int) {
-	for _, cell := range f.Running() {
-		for _, pid := range cell.Processes() {
-			line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-			if strings.Contains(string(line), "restic\x00") && strings.Contains(string(line), argument) {
+	entries, _ := os.ReadDir("/proc")
+	for _, entry := range entries {
+		line, _ := os.ReadFile("/proc/" + entry.Name() + "/cmdline")
+		if !strings.Contains(string(line), "restic\x00") || !strings.Contains(string(line), argument) {
+			continue
+		}
+
+		directory, _ := os.Readlink("/proc/" + entry.Name() + "/cwd")
+		for _, cell := range f.Running() {
+			if strings.HasPrefix(directory, cell.Directory+"/") {
+				pid, _ = strconv.Atoi(entry.Name())
 				return cell, pid
 			}
 		}
@@ -550,7 +558,7 @@ func TestBackupOfALargeVolume(t *testing.T) {
 	}
 
 	f.deleteAll()
-	f.backup(0, "restore", "--all")
+	f.backup(0, "restore", "--all", "--yes")
 	f.served(f.Running(), "ok")
 	if count := f.count(); count > writes {
 		t.Errorf("the counter is %d after %d writes", count, writes)
@@ -570,7 +578,7 @@ func TestInterruptedRestoreStartsNothing(t *testing.T) {
 	f.now()
 	f.deleteAll()
 
-	f.failRestore(f.background(f.Cells[0], "restore", "--all"), "/db-0.tar")
+	f.failRestore(f.background(f.Cells[0], "restore", "--all", "--yes"), "/db-0.tar")
 
 	f.awaitOutput(f.Cells[0], "is being restored", "status", "db")
 	f.backupFails("incomplete", "now")

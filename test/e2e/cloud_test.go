@@ -281,10 +281,12 @@ func TestFloatingAddressLeavesAHostThatDiesUnnoticed(t *testing.T) {
 	p := startCloud(t, 3, nil).startProvider()
 	p.release(1, floatingRoute)
 	victim := p.Except(p.serving(p.Cells...))[0]
+	before := len(p.moves())
 	p.check(p.Partition(victim))
 
+	// The owner repeats its claim from time to time, perhaps just after the other one.
 	p.eventually("the isolated gateway to take the address", func() error {
-		if moves := p.moves(); moves[len(moves)-1] != victim.Address.String() {
+		if moves := p.moves()[before:]; !slices.Contains(moves, victim.Address.String()) {
 			return fmt.Errorf("it went to %v", moves)
 		}
 		return nil

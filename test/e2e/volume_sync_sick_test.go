@@ -211,6 +211,42 @@ func TestSyncVolumeContinuesFromAReplicaThatWasCatchingUp(t *testing.T) {
 	f.expectMarker("from before")
 }
 
+func TestTheLastOfThreeHostsGivesUpTheOthers(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startSyncCounter(t, 3)
+	f.allow()
+	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
+	f.served(f.Cells, "ok")
+	f.countTo(3)
+
+	last := f.others()[0]
+	var lost []string
+	for _, cell := range f.Except(last) {
+		status, err := cell.Status(t.Context())
+		f.must(err)
+		lost = append(lost, status.Cell.ID)
+	}
+	f.must(f.others()[1].PowerOff(), f.owner.PowerOff())
+
+	f.awaitOutput(last, "colloid volumes promote", "volumes")
+	result, err := last.Run(t.Context(), "cells", "forget", lost[0])
+	if err != nil || result.Exit == 0 || !strings.Contains(result.Errors, "only current data of these volumes: db-0") {
+		t.Fatalf("got %+v, %v", result, err)
+	}
+
+	f.run(last, 0, "volume", "promote", "db", "--yes")
+	for _, id := range lost {
+		f.awaitOutput(last, id+" forgotten", "cells", "forget", id, "--yes")
+	}
+	f.served(f.Running(), "ok")
+	f.expectCount(3)
+}
+
 func TestSyncVolumeReturnsFromABackupIfOnlyAFirstCopyIsLeft(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
