@@ -355,12 +355,14 @@ func TestRestoreSurvivesAFailureAtEachStep(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
 	t.Parallel()
+	testenv.Admit(t, testenv.Heavy) // it has four clusters
 	if !inPrivateMounts(t) {
 		return
 	}
 
 	for _, name := range []string{"finish", "abort", "host-finish", "host-abort"} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			f := shopFixture{startBackups(t, 3, syncHelpers...)}
 			f.apply(0, "", "shop", "")
 

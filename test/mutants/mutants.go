@@ -522,6 +522,12 @@ var mutants = []mutant{
 		suite: suite{"volumed", "TestAHoldPermitsOneSnapshot"},
 	},
 	{
+		name:  "trust-key-loses-a-prefix-within-its-epoch",
+		file:  "internal/trust/store.go",
+		edits: []edit{{"containsAll(o.Prefixes, earlier.Prefixes) && ", ""}},
+		suite: suite{"cli", "TestOnlyALossOfRights"},
+	},
+	{
 		name:  "trust-hold-permits-any-volume",
 		file:  "meshd/workloads/restore.go",
 		edits: []edit{{"hold.Slot == slot", "hold.Slot >= slot"}},
