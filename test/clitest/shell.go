@@ -144,7 +144,9 @@ func (c *Cluster) writeFile(host string, input io.Reader, path, action string) e
 	if path == loginsPath {
 		c.SignedBeforeLogins = len(slices.DeleteFunc(slices.Clone(c.Signed), (*trust.Statement).Disables))
 	}
-	if action != "write" || !strings.HasPrefix(path, "/etc/") {
+
+	isPolicy := strings.HasPrefix(path, "/etc/") && !strings.HasSuffix(path, applied.RevisionName)
+	if action != "write" || !isPolicy {
 		return nil
 	}
 	if host != c.Liar {

@@ -435,6 +435,11 @@ func (f shopFixture) failAt(step, count int, losesHost, goesBack bool) (next int
 	}
 	f.expect(http.MethodGet, "shop", count+1)
 
+	// The next rollback would skip a release that has not passed its probation.
+	if !hasGoneBack {
+		f.awaitOutput(f.Cells[0], "current, good", "releases", "shop")
+	}
+
 	return count + 1, isKilled
 }
 
