@@ -436,9 +436,9 @@ func (f shopFixture) failAt(step, count int, losesHost, goesBack bool) (next int
 	f.expect(http.MethodGet, "shop", count+1)
 
 	// The next rollback would skip a release that has not passed its probation.
-	if !hasGoneBack {
-		f.awaitOutput(f.Cells[0], "current, good", "releases", "shop")
-	}
+	f.awaitStatus("the end of the probation", func(s *api.Status) bool {
+		return !slices.ContainsFunc(s.Workloads, func(w api.WorkloadStatus) bool { return !w.Good })
+	})
 
 	return count + 1, isKilled
 }
