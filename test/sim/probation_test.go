@@ -152,6 +152,23 @@ func TestProbation_InterruptionOnlyRestartsIt(t *testing.T) {
 	s.expectState("spread.web", "ok")
 }
 
+func TestProbation_PauseOfTheCellDoesNotCount(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	s.release("spread.web", "/bin/a", 15*time.Second)
+	s.release("spread.web", "/bin/b", 3*time.Second)
+
+	s.nodes[0].Pause()
+	s.pass(time.Minute)
+	s.nodes[0].Resume()
+	s.pass(time.Second)
+	s.expectState("spread.web", "updating")
+
+	s.pass(10 * time.Second)
+	s.expectImages("spread.web", "/bin/b")
+	s.expectState("spread.web", "ok")
+}
+
 func TestProbation_HealthyProgramsMayExit(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1, Machine{})

@@ -3,7 +3,6 @@
 package probation
 
 import (
-	"cmp"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -37,25 +36,36 @@ const (
 	Failed // an instance that is restarted can still pass later
 )
 
+const (
+	// checkInterval is how often a ready instance is observed.
+	checkInterval = time.Second
+	// creditMax is the most ready time that counts between two observations. A longer gap means that the cell was suspended.
+	// The instance may have been suspended too, or the report of its crash may still be waiting.
+	creditMax = 2 * checkInterval
+)
+
 // Timer measures the ready time of one instance. The zero value has measured none.
 type Timer struct {
-	readySince clock.Instant // 0 while it is not ready
-	earned     time.Duration // in earlier runs that have exited with code 0
+	seenReady clock.Instant // the last observation, or 0 if the instance was not ready then
+	ready     time.Duration // since it last became ready
+	earned    time.Duration // in earlier runs that have exited with code 0
 }
 
 // Observe takes in the host's latest report. restarted is set if the restart count has risen since the previous call.
-// due is when the verdict may change without a new report, or clock.Never.
+// due is when Observe must be called again even without a new report, or clock.Never.
 func (t *Timer) Observe(now clock.Instant, terms Terms, actual *runstate.Actual, restarted bool) (v Verdict, due clock.Instant) {
-	isExcused := terms.MayExit && actual.ExitCode == 0
+	if t.seenReady != 0 {
+		t.ready += min(now.Sub(t.seenReady), creditMax)
+	}
 
+	isExcused := terms.MayExit && actual.ExitCode == 0
 	switch {
 	case actual.State == runstate.Exited && isExcused:
 		return Passed, clock.Never
 	case actual.State == runstate.Exited:
 		return Failed, clock.Never
 	case restarted && isExcused:
-		t.earned += now.Sub(cmp.Or(t.readySince, now))
-		t.readySince = 0
+		*t = Timer{earned: t.earned + t.ready}
 	case restarted:
 		*t = Timer{}
 		if actual.ExitCode != runstate.ExitUnknown {
@@ -64,15 +74,15 @@ func (t *Timer) Observe(now clock.Instant, terms Terms, actual *runstate.Actual,
 	}
 
 	if actual.State != runstate.Ready {
-		t.readySince = 0
+		*t = Timer{earned: t.earned}
 		return v, clock.Never
 	}
 
-	t.readySince = cmp.Or(t.readySince, now)
-	due = t.readySince.Add(terms.MinReady - t.earned)
-	if due.Reached(now) {
+	t.seenReady = now
+	left := terms.MinReady - t.earned - t.ready
+	if left <= 0 {
 		return Passed, clock.Never
 	}
 
-	return v, due
+	return v, now.Add(min(left, checkInterval))
 }
