@@ -154,7 +154,8 @@ func TestMoveNeverTurnsBackAfterItsFirstRelease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.Set("spread.shop-web", held)
+	d.Drop("spread.shop-web")
+	d.HoldValue("spread.shop-web", held)
 	delete(d.States, "spread.shop-web")
 
 	d.RunWith("", d.variables, "moved", "abandon", "shop").ExpectError(t, exit.Failed, "already started")
