@@ -26,12 +26,13 @@ type soleOwner struct {
 	t             *testing.T
 	directory     string
 	isFull        atomic.Bool
-	refuses       atomic.Bool  // the image gets no space, whatever Measure says
-	isUnmounted   bool         // the next holder has not mounted the file system
-	taken         atomic.Int64 // the bytes of other files on its disk
-	skipped       atomic.Int64 // nanoseconds by which its clock is ahead
-	refusedTables atomic.Int64 // the writes to the table of extents that isFull has made fail
-	badPage       *badPage     // may be nil
+	refuses       atomic.Bool            // the image gets no space, whatever Measure says
+	isUnmounted   bool                   // the next holder has not mounted the file system
+	taken         atomic.Int64           // the bytes of other files on its disk
+	skipped       atomic.Int64           // nanoseconds by which its clock is ahead
+	refusedTables atomic.Int64           // the writes to the table of extents that isFull has made fail
+	badPage       *badPage               // may be nil
+	onMeasure     atomic.Pointer[func()] // runs in the next measurement
 	stop          func()
 	idle          idleSnapshot // for the next start
 }
@@ -52,6 +53,10 @@ func newSoleOwner(t *testing.T) *soleOwner {
 }
 
 func (o *soleOwner) Measure(int64, bool) replica.DiskSpace {
+	if hook := o.onMeasure.Swap(nil); hook != nil {
+		(*hook)()
+	}
+
 	if o.isFull.Load() {
 		return replica.DiskSpace{Total: 1 << 30, LosesFreedSpace: true}
 	}

@@ -2,6 +2,7 @@ package blockd
 
 import (
 	"errors"
+	"sync"
 	"testing"
 	"time"
 
@@ -117,19 +118,37 @@ func (o *soleOwner) replaceHolder(id uint64) {
 	}
 }
 
+// keepCredit stalls the next measurement of the disk, so that the last credit stays in force until resume is called.
+func (o *soleOwner) keepCredit() (resume func()) {
+	begun, resumed := make(chan struct{}), make(chan struct{})
+	o.onMeasure.Store(new(func() {
+		close(begun)
+		<-resumed
+	}))
+	o.volume.do(o.volume.space.Refresh)
+	<-begun
+
+	resume = sync.OnceFunc(func() { close(resumed) })
+	o.t.Cleanup(resume)
+	return resume
+}
+
 func TestAStarvedReplicaOpensAndShowsItsData(t *testing.T) {
 	o := newSoleOwner(t)
 	o.fill("a")
 	id := o.takeFor(volumepb.ReasonManual)
 	o.quieten()
 
-	// The device stops taking writes once it has enough of them in memory.
+	// The device stops taking writes once it has enough of them in memory. It would stop sooner if it lost its credit.
+	resume := o.keepCredit()
 	o.refuses.Store(true)
 	o.fill("xy")
 	go func() {
 		for o.Write(make([]byte, extentSize), 0) == nil && o.Flush() == nil {
 		}
 	}()
+	o.await("a backlog", o.volume.space.IsJammed)
+	resume()
 	o.await("a jam", o.volume.isJammed)
 
 	o.remount(2)
