@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
@@ -21,6 +20,7 @@ import (
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/runnerd/image/imagetest"
+	"colloid.net/test/clitest"
 	"colloid.net/test/cluster"
 	"colloid.net/test/dockerd"
 )
@@ -66,9 +66,13 @@ func (s site) command(operator string, cell *cluster.Cell, arguments ...string) 
 
 // begin starts an operator's command. The result waits for it, and checks its exit status and its output.
 func (s site) begin(operator string, cell *cluster.Cell, arguments ...string) (expect func(exit int, pattern string)) {
-	var output bytes.Buffer
+	return s.beginInto(new(clitest.SharedBuffer), operator, cell, arguments...)
+}
+
+// beginInto is like begin, for a test that follows the output.
+func (s site) beginInto(output *clitest.SharedBuffer, operator string, cell *cluster.Cell, arguments ...string) (expect func(int, string)) {
 	command := s.command(operator, cell, arguments...)
-	command.Stdout, command.Stderr = &output, &output
+	command.Stdout, command.Stderr = output, output
 	s.check(command.Start())
 	timeout := time.AfterFunc(containerTimeout, func() { _ = command.Process.Kill() })
 
@@ -76,8 +80,8 @@ func (s site) begin(operator string, cell *cluster.Cell, arguments ...string) (e
 		s.t.Helper()
 		err := command.Wait()
 		timeout.Stop()
-		s.t.Logf("%s on %s: colloid %s\n%s", operator, cell.Name, strings.Join(arguments, " "), &output)
-		if command.ProcessState.ExitCode() != exit || !regexp.MustCompile("(?s)"+pattern).Match(output.Bytes()) {
+		s.t.Logf("%s on %s: colloid %s\n%s", operator, cell.Name, strings.Join(arguments, " "), output)
+		if command.ProcessState.ExitCode() != exit || !regexp.MustCompile("(?s)"+pattern).MatchString(output.String()) {
 			s.t.Fatalf("%v, want exit status %d and %q", err, exit, pattern)
 		}
 	}
@@ -274,18 +278,27 @@ func TestStalledTransferOfAPushedImageResumes(t *testing.T) {
 	s := startSite(t, 2)
 	source, target := s.Cells[0], s.Cells[1]
 	s.load("admin", source, "one", noiseFile(12<<20))
-	s.shell(source.Do, "tc qdisc replace dev mesh0 root tbf rate 16mbit burst 64kb latency 100ms")
+	s.shell(source.Do, "tc qdisc replace dev mesh0 root tbf rate 4mbit burst 64kb latency 100ms")
 
+	var output clitest.SharedBuffer
 	arguments := s.apply("secret", "replicas 1", "replicas 1; constraint number=1")
-	expect := s.begin("admin", source, slices.Delete(arguments, 1, 2)...)
+	expect := s.beginInto(&output, "admin", source, slices.Delete(arguments, 1, 2)...)
 	hasBegun := func(image api.PushedImage) bool { return image.Copying.Bytes > 1<<20 }
 	s.await(target, "the transfer", func(status *api.Status) bool { return slices.ContainsFunc(status.Images, hasBegun) })
+
+	// After the pause, the command may find the other host dead, and then stops waiting for the copy.
+	s.eventually("the command's progress", func() error {
+		if !strings.Contains(output.String(), "copying images to a second host: ") {
+			return fmt.Errorf("it has printed %q", &output)
+		}
+		return nil
+	})
 
 	source.Pause()
 	time.Sleep(25 * time.Second)
 	source.Resume()
 
-	expect(0, "copying images to a second host: ")
+	expect(0, "")
 	s.eventually("the site", func() error { return s.page(target, "one secret") })
 	s.awaitCopies(target, 1, 2)
 }
