@@ -36,20 +36,29 @@ func unreachable(http.Handler) http.Handler {
 	})
 }
 
-// slowly makes the registry take several seconds per layer.
-func slowly(inner http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { inner.ServeHTTP(slowWriter{w}, q) })
+// slowUntil makes the registry take minutes per layer, until a context ends.
+func slowUntil(ctx context.Context) func(http.Handler) http.Handler {
+	return func(inner http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { inner.ServeHTTP(slowWriter{w, ctx.Done()}, q) })
+	}
 }
 
-type slowWriter struct{ http.ResponseWriter }
+type slowWriter struct {
+	http.ResponseWriter
+	hurry <-chan struct{}
+}
 
 func (w slowWriter) Write(p []byte) (n int, err error) {
 	for n < len(p) && err == nil {
 		var wrote int
-		wrote, err = w.ResponseWriter.Write(p[n:min(len(p), n+50_000)])
+		wrote, err = w.ResponseWriter.Write(p[n:min(len(p), n+1000)])
 		n += wrote
 		w.ResponseWriter.(http.Flusher).Flush()
-		time.Sleep(50 * time.Millisecond)
+
+		select {
+		case <-w.hurry:
+		case <-time.After(50 * time.Millisecond):
+		}
 	}
 	return n, err
 }
@@ -139,7 +148,8 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	}
 
 	before = c.asked()
-	c.registry.Wrap(slowly)
+	slowness, hurry := context.WithCancel(t.Context())
+	c.registry.Wrap(slowUntil(slowness))
 	c.run(c.Cells[0], 0, "apply", "-f", c.pinnedTo(2, c.Cells[0]))
 
 	c.waitLong("the progress of a pull in the status of the cell that pulls", func(ctx context.Context) error {
@@ -152,6 +162,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 		return errors.New("no cell says that it pulls")
 	})
 
+	hurry()
 	c.serve(2, "one")
 	if c.asked() == before {
 		t.Error("no fallback to the registry after the only peer sent corrupt data")

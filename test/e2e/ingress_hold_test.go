@@ -179,6 +179,7 @@ func (s *journalSite) reboot(owner, _ *cluster.Cell) {
 	s.shutDownHost(owner)
 	s.awaitSuccessor(owner)
 	s.check(owner.PowerOn(s.t.Context()))
+	s.check(owner.WaitActive(s.t.Context(), waitTimeout))
 }
 
 func TestVisitorsWaitForASlowContainer(t *testing.T) {
