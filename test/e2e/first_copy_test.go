@@ -21,12 +21,13 @@ func TestFirstCopyContinuesAfterAnInterruption(t *testing.T) {
 	t.Parallel()
 	hosts := startThreeHosts(t)
 
-	// This ssh loses its connection after 6 MB, so a copy that began anew would never finish.
-	hosts.write("lossy/ssh", "#!/bin/sh\nstdbuf -o0 head -c 6000000 | "+hosts.path("bin/ssh")+` "$@"`+"\n")
+	// This ssh loses its connection after 28 MB, so a copy that began anew would never finish. On a busy machine, several of
+	// those megabytes are still in buffers then, and have to be sent again.
+	hosts.write("lossy/ssh", "#!/bin/sh\nstdbuf -o0 head -c 28000000 | "+hosts.path("bin/ssh")+` "$@"`+"\n")
 	kinds := []string{"sync", "snapshot"}
 	for _, kind := range kinds {
 		for i := range 32 {
-			content := make([]byte, 256<<10)
+			content := make([]byte, 1<<20)
 			rand.Read(content)
 			hosts.write(fmt.Sprintf("%s/data/%02d", kind, i), string(content))
 		}
