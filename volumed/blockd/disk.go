@@ -250,6 +250,9 @@ func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
 	// Histories of about the same size are thinned together, so that one which cannot be thinned now does not hold up the others.
 	own := d.volume.evictable.Load()
 	for _, other := range volumes {
+		if scratch := other.scratch.Load(); scratch != nil {
+			space.Reclaimable += scratch.taken.Load()
+		}
 		if evictable := other.evictable.Load(); other != d.volume {
 			space.Reclaimable += evictable
 			space.Superseded += other.superseded.Load()

@@ -3,6 +3,7 @@ package blockd
 import (
 	"errors"
 	"os"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -16,10 +17,11 @@ const scratchMemoryMax = 64 << 20
 var errScratchFull = errors.New("the disk has too little free space for the blocks in which the view differs from the volume")
 
 // scratchFile holds the extents in which a view differs from the image. A busy workload can make that the whole volume, so
-// the view fails before it would take the room of the volumes.
+// the view fails before the disk is full.
 type scratchFile struct {
 	file
-	room func() int64 // the bytes that it may still take
+	room     func() int64 // the bytes that it may still take
+	isOnDisk bool
 }
 
 // openScratch returns a file without a name. On a full disk it is in memory, so that the volume can still be exported.
@@ -35,7 +37,7 @@ func openScratch(directory string) (scratchFile, error) {
 	if diskRoom() > scratchMemoryMax {
 		onDisk, err := os.OpenFile(directory, os.O_RDWR|unix.O_TMPFILE, 0o600)
 		if !errors.Is(err, unix.ENOSPC) { // the disk may lack inodes
-			return scratchFile{file: file{File: onDisk}, room: diskRoom}, err
+			return scratchFile{file: file{File: onDisk}, room: diskRoom, isOnDisk: true}, err
 		}
 	}
 
@@ -60,4 +62,19 @@ func (s scratchFile) Zero(offset, length int64) error {
 		return errScratchFull
 	}
 	return s.file.Zero(offset, length)
+}
+
+// evictableScratch is the scratch file of a view that fails when the volumes need its space. That space must count as theirs.
+// Otherwise a service that only replaces its files would find its volume full during a backup.
+type evictableScratch struct {
+	scratchFile
+	taken atomic.Int64 // bytes of the disk
+}
+
+func (s *evictableScratch) Write(p []byte, offset int64) error {
+	err := s.scratchFile.Write(p, offset)
+	if s.isOnDisk {
+		s.taken.Store(s.allocated())
+	}
+	return err
 }

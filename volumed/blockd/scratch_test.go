@@ -3,6 +3,8 @@ package blockd
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -38,5 +40,29 @@ func TestAViewNeitherFillsADiskNorNeedsOne(t *testing.T) {
 
 		scratch.Close()
 		unix.Close(mount)
+	}
+}
+
+func TestABackupOfThePresentDataLeavesTheVolumesTheirRoom(t *testing.T) {
+	o := newSoleOwner(t)
+	o.volume.daemon.disk.directory = t.TempDir()
+	reclaimable := func() int64 { return replicaDisk{o.volume, o.volume.files}.Measure(0, false).Reclaimable }
+	o.fill("abc")
+
+	onDisk, err := os.Create(filepath.Join(t.TempDir(), "scratch"))
+	mustSucceed(t, err)
+	view, err := o.volume.openPresent(scratchFile{file: file{File: onDisk}, room: func() int64 { return 1 << 30 }, isOnDisk: true})
+	mustSucceed(t, err)
+
+	o.fill("xyz")
+	o.quieten()
+	o.expect(view.Read, "abc")
+	if taken := (file{File: onDisk}).allocated(); taken == 0 || reclaimable() == 0 {
+		t.Errorf("the view takes %d bytes, of which the volumes may use %d", taken, reclaimable())
+	}
+
+	view.close()
+	if left := reclaimable(); left != 0 {
+		t.Errorf("%d bytes count twice after the view has ended", left)
 	}
 }

@@ -130,7 +130,7 @@ type presentView struct {
 	replica *replica.Replica
 	view    *store.View
 	isUsed  func(extent int64) bool
-	scratch scratchFile
+	scratch *evictableScratch
 	hasLoss atomic.Bool // a read has needed a lost sector
 }
 
@@ -150,7 +150,7 @@ func (v *volume) openPresent(scratch scratchFile) (*presentView, error) {
 	}
 
 	// The view shows the applied writes, which must be exactly those that the bitmap describes.
-	m := &presentView{volume: v, scratch: scratch}
+	m := &presentView{volume: v, scratch: &evictableScratch{scratchFile: scratch}}
 	err = h.log.Freeze(func(isUsed func(int64) bool) error {
 		if err := (historyDevice{h.mount}).Flush(); err != nil {
 			return err
@@ -181,12 +181,14 @@ func (m *presentView) capture(isUsed func(extent int64) bool) error {
 
 	m.isUsed = isUsed
 	m.view.Mask(isUsed)
+	v.scratch.Store(m.scratch)
 	return nil
 }
 
 func (m *presentView) close() {
 	m.volume.do(m.view.Close)
 	m.scratch.Close()
+	m.volume.scratch.Store(nil)
 	m.volume.presentView.Unlock()
 }
 
