@@ -66,7 +66,7 @@ const albumProject = `services:
     image: %[1]s/db:15
     container_name: album_db
     volumes: ["db:/var/lib/postgresql/data"]
-    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s}
+    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 2m}
   web:
     image: %[1]s/web:release
     stop_signal: SIGKILL

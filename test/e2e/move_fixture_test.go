@@ -24,7 +24,7 @@ const dockerShop = `services:
     container_name: shop_db
     restart: always
     volumes: ["db:/var/lib/postgresql/data"]
-    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s}
+    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 2m}
   web:
     image: shop-db:15
     user: root
