@@ -26,7 +26,7 @@ type soleOwner struct {
 	t             *testing.T
 	directory     string
 	isFull        atomic.Bool
-	refuses       atomic.Bool            // the image gets no space, whatever Measure says
+	refuses       atomic.Bool            // allocations fail, even if Measure reports free space
 	isUnmounted   bool                   // the next holder has not mounted the file system
 	taken         atomic.Int64           // the bytes of other files on its disk
 	skipped       atomic.Int64           // nanoseconds by which its clock is ahead
