@@ -64,6 +64,7 @@ type Daemon struct {
 	witnesses  *witness.Pool
 	sessions   atomic.Int32 // that are open
 	indexBytes atomic.Int64 // see undo.Config
+	scratches  sync.Map     // the keys are the open *evictableScratch
 	handedOver sync.Once
 
 	mutex   sync.Mutex

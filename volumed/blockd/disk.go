@@ -246,13 +246,11 @@ func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
 	daemon := d.volume.daemon
 	volumes := daemon.allVolumes()
 	space := daemon.disk.measure(d.volume, max(1, len(volumes)), borrow)
+	space.Reclaimable += daemon.evictableScratchBytes()
 
 	// Histories of about the same size are thinned together, so that one which cannot be thinned now does not hold up the others.
 	own := d.volume.evictable.Load()
 	for _, other := range volumes {
-		if scratch := other.scratch.Load(); scratch != nil {
-			space.Reclaimable += scratch.taken.Load()
-		}
 		if evictable := other.evictable.Load(); other != d.volume {
 			space.Reclaimable += evictable
 			space.Superseded += other.superseded.Load()

@@ -65,16 +65,38 @@ func (s scratchFile) Zero(offset, length int64) error {
 }
 
 // evictableScratch is the scratch file of a view that fails when the volumes need its space. That space must count as theirs.
-// Otherwise a service that only replaces its files would find its volume full during a backup.
+// Otherwise a service that only replaces its files would find its volume full during a backup or an export.
 type evictableScratch struct {
 	scratchFile
-	taken atomic.Int64 // bytes of the disk
+	daemon    *Daemon
+	spared    int64        // a file up to this size stays, in bytes
+	evictable atomic.Int64 // bytes of the disk
+}
+
+// trackScratch counts a file as evictable until it is closed.
+func (d *Daemon) trackScratch(file scratchFile) *evictableScratch {
+	s := &evictableScratch{scratchFile: file, daemon: d}
+	d.scratches.Store(s, nil)
+	return s
+}
+
+// evictableScratchBytes returns the disk space that all views together would give up.
+func (d *Daemon) evictableScratchBytes() (sum int64) {
+	for s := range d.scratches.Range {
+		sum += s.(*evictableScratch).evictable.Load()
+	}
+	return sum
 }
 
 func (s *evictableScratch) Write(p []byte, offset int64) error {
 	err := s.scratchFile.Write(p, offset)
-	if s.isOnDisk {
-		s.taken.Store(s.allocated())
+	if size := s.allocated(); s.isOnDisk && size > s.spared {
+		s.evictable.Store(size)
 	}
 	return err
+}
+
+func (s *evictableScratch) Close() error {
+	s.daemon.scratches.Delete(s)
+	return s.scratchFile.Close()
 }

@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/testenv"
+	"colloid.net/volumed/blockd/undo"
 )
 
 func TestAViewNeitherFillsADiskNorNeedsOne(t *testing.T) {
@@ -43,22 +44,60 @@ func TestAViewNeitherFillsADiskNorNeedsOne(t *testing.T) {
 	}
 }
 
+// scratchOnDisk returns the scratch file for a view, and a function that tells how much the volume may reclaim.
+func (o *soleOwner) scratchOnDisk() (scratch *evictableScratch, reclaimable func() int64) {
+	daemon := o.volume.daemon
+	daemon.disk.directory = o.t.TempDir()
+	onDisk, err := os.Create(filepath.Join(daemon.disk.directory, "scratch"))
+	mustSucceed(o.t, err)
+
+	scratch = daemon.trackScratch(scratchFile{file: file{File: onDisk}, room: func() int64 { return 1 << 30 }, isOnDisk: true})
+	return scratch, func() int64 { return replicaDisk{o.volume, o.volume.files}.Measure(0, false).Reclaimable }
+}
+
 func TestABackupOfThePresentDataLeavesTheVolumesTheirRoom(t *testing.T) {
 	o := newSoleOwner(t)
-	o.volume.daemon.disk.directory = t.TempDir()
-	reclaimable := func() int64 { return replicaDisk{o.volume, o.volume.files}.Measure(0, false).Reclaimable }
+	scratch, reclaimable := o.scratchOnDisk()
 	o.fill("abc")
-
-	onDisk, err := os.Create(filepath.Join(t.TempDir(), "scratch"))
-	mustSucceed(t, err)
-	view, err := o.volume.openPresent(scratchFile{file: file{File: onDisk}, room: func() int64 { return 1 << 30 }, isOnDisk: true})
+	view, err := o.volume.openPresent(scratch)
 	mustSucceed(t, err)
 
 	o.fill("xyz")
 	o.quieten()
 	o.expect(view.Read, "abc")
-	if taken := (file{File: onDisk}).allocated(); taken == 0 || reclaimable() == 0 {
+	if taken := scratch.allocated(); taken == 0 || reclaimable() == 0 {
 		t.Errorf("the view takes %d bytes, of which the volumes may use %d", taken, reclaimable())
+	}
+
+	view.close()
+	if left := reclaimable(); left != 0 {
+		t.Errorf("%d bytes count twice after the view has ended", left)
+	}
+}
+
+func TestAnExportFromABackupLeavesTheVolumesTheirRoom(t *testing.T) {
+	o := newSoleOwner(t)
+	scratch, reclaimable := o.scratchOnDisk()
+	o.fill("abc")
+	id := o.take()
+	view, err := o.volume.openSnapshot(scratch, func() (*undo.Reader, error) { return o.volume.openReader(id) })
+	mustSucceed(t, err)
+
+	// A small view is never failed for its space, so the volumes cannot count on that.
+	mustSucceed(t, view.Write(make([]byte, extentSize), 0))
+	if promised := reclaimable(); promised != 0 {
+		t.Errorf("the volumes count on %d bytes that the view keeps", promised)
+	}
+
+	scratch.spared = extentSize
+	mustSucceed(t, view.Write(make([]byte, extentSize), extentSize))
+	if taken := scratch.allocated(); reclaimable() < 2*extentSize {
+		t.Errorf("the view takes %d bytes, of which the volumes may use %d", taken, reclaimable())
+	}
+
+	scratch.room = func() int64 { return -1 }
+	if err := view.Flush(); !errors.Is(err, errScratchFull) {
+		t.Errorf("the view goes on although the volumes need its space: %v", err)
 	}
 
 	view.close()

@@ -29,16 +29,17 @@ type snapshotView struct {
 
 	mutex   sync.Mutex
 	reader  *undo.Reader // nil if it has to be opened again
-	scratch scratchFile
+	scratch *evictableScratch
 	written blocks.Set // the blocks that scratch holds
 	zeroed  blocks.Set // these are zeros, unless they have been written
 }
 
-func (v *volume) openSnapshot(scratch scratchFile, open func() (*undo.Reader, error)) (*snapshotView, error) {
+func (v *volume) openSnapshot(scratch *evictableScratch, open func() (*undo.Reader, error)) (*snapshotView, error) {
 	if err := v.daemon.checkIndexMemory(); err != nil {
 		return nil, err
 	}
 
+	scratch.spared = scratchMemoryMax // enough to replay the journal
 	view := &snapshotView{volume: v, open: open, scratch: scratch, written: blocks.Set{}, zeroed: blocks.Set{}}
 	err := view.withReader(func(r *undo.Reader) error {
 		view.snapshot = r.Snapshot()
@@ -258,7 +259,7 @@ func (s *snapshotView) Zero(offset, length int64) error {
 }
 
 func (s *snapshotView) Flush() error {
-	if s.scratch.room() < 0 && s.scratch.allocated() > scratchMemoryMax { // the volumes need the space
+	if s.scratch.room() < 0 && s.scratch.allocated() > s.scratch.spared { // the volumes need the space
 		s.failure.CompareAndSwap(nil, &errScratchFull)
 	}
 	return *cmp.Or(s.failure.Load(), new(error))

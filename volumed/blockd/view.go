@@ -39,11 +39,12 @@ func (v *volume) openView(id uint64) (opened view, err error) {
 		return shared.(view), nil
 	}
 
-	scratch, err := openScratch(v.directory)
+	file, err := openScratch(v.directory)
 	if err != nil {
 		return nil, err
 	}
 
+	scratch := v.daemon.trackScratch(file)
 	switch starved := v.starvedMount(); {
 	case id != 0:
 		opened, err = v.openSnapshot(scratch, func() (*undo.Reader, error) { return v.openReader(id) })
@@ -137,7 +138,7 @@ type presentView struct {
 // presentWait is how long a view of the present data waits for the previous one to close.
 const presentWait = 5 * time.Second
 
-func (v *volume) openPresent(scratch scratchFile) (*presentView, error) {
+func (v *volume) openPresent(scratch *evictableScratch) (*presentView, error) {
 	h, err := v.openHistory()
 	if err != nil {
 		return nil, err
@@ -150,7 +151,7 @@ func (v *volume) openPresent(scratch scratchFile) (*presentView, error) {
 	}
 
 	// The view shows the applied writes, which must be exactly those that the bitmap describes.
-	m := &presentView{volume: v, scratch: &evictableScratch{scratchFile: scratch}}
+	m := &presentView{volume: v, scratch: scratch}
 	err = h.log.Freeze(func(isUsed func(int64) bool) error {
 		if err := (historyDevice{h.mount}).Flush(); err != nil {
 			return err
@@ -181,14 +182,12 @@ func (m *presentView) capture(isUsed func(extent int64) bool) error {
 
 	m.isUsed = isUsed
 	m.view.Mask(isUsed)
-	v.scratch.Store(m.scratch)
 	return nil
 }
 
 func (m *presentView) close() {
 	m.volume.do(m.view.Close)
 	m.scratch.Close()
-	m.volume.scratch.Store(nil)
 	m.volume.presentView.Unlock()
 }
 

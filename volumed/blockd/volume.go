@@ -46,15 +46,14 @@ type volume struct {
 	daemon           *Daemon
 	group, directory string
 	wake             chan struct{}
-	want             atomic.Pointer[blockpb.Desired]  // nil until meshd has sent a command
-	status           atomic.Pointer[blockpb.Status]   // nil until the first attempt to open the replica
-	isResting        atomic.Bool                      // Daemon.beat has taken over from its ticks
-	isReplaying      atomic.Bool                      // the replica is being opened
-	busySince        atomic.Int64                     // when run last woke, or 0 while it sleeps
-	evictable        atomic.Int64                     // see replica.Space.Evictable; 0 without a leader
-	superseded       atomic.Int64                     // see replica.Space.Superseded
-	scratch          atomic.Pointer[evictableScratch] // of the view of the present data, or nil
-	tickets          atomic.Pointer[[]store.Ticket]   // see replica.Casting.Tickets; nil until the replica has been open
+	want             atomic.Pointer[blockpb.Desired] // nil until meshd has sent a command
+	status           atomic.Pointer[blockpb.Status]  // nil until the first attempt to open the replica
+	isResting        atomic.Bool                     // Daemon.beat has taken over from its ticks
+	isReplaying      atomic.Bool                     // the replica is being opened
+	busySince        atomic.Int64                    // when run last woke, or 0 while it sleeps
+	evictable        atomic.Int64                    // see replica.Space.Evictable; 0 without a leader
+	superseded       atomic.Int64                    // see replica.Space.Superseded
+	tickets          atomic.Pointer[[]store.Ticket]  // see replica.Casting.Tickets; nil until the replica has been open
 
 	// These belong to the goroutine in run.
 	files    *replicaFiles

@@ -38,8 +38,8 @@ type DiskSpace struct {
 	Total int64
 	// Room is what all volumes together should still take. It is negative if they have taken more.
 	Room int64
-	// Reclaimable is the space that can be freed by deleting the other volumes' snapshots and closing all views of present
-	// data. Margin is how far below 0 Room may fall before all snapshots but the protected ones must go.
+	// Reclaimable is the space that can be freed by deleting the other volumes' snapshots and closing views.
+	// Margin is how far below 0 Room may fall before all snapshots but the protected ones must go.
 	Reclaimable, Margin int64
 	// Superseded is the sum of the other volumes' SpaceRequest.Superseded.
 	Superseded int64
