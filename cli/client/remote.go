@@ -421,5 +421,5 @@ func (a *App) runnerdSocket() (string, error) {
 	}
 
 	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q)\n"+
-		"  Set up a host with `colloid init`, or start the daemons by hand with `colloid`.", operator.SocketName, places)
+		"  Run `colloid status` to see why. If this is not a host yet, set it up with `colloid init`.", operator.SocketName, places)
 }
