@@ -162,7 +162,7 @@ func TestDeadProcessDoesNotBecomeReady(t *testing.T) {
 	testenv.Full(t)
 	h := newHost(t)
 	client, spec := runnerdtest.Attach(t, h.open()), runnerdtest.Spec(h.binary, "sleep")
-	port := freePort(t)
+	port := testenv.UnusedAddress(t).Port()
 	spec.Restart = workload.RestartNever
 	spec.Health = workload.Health{Kind: workload.HealthTCP, Port: port}
 	id := client.Start("spread.db", 0, spec)

@@ -204,7 +204,7 @@ func TestHangingInstanceIsRestarted(t *testing.T) {
 	h := newHost(t)
 	h.timing.Liveness = 600 * time.Millisecond
 	client := runnerdtest.Attach(t, h.open())
-	port := freePort(t)
+	port := testenv.UnusedAddress(t).Port()
 	spec := runnerdtest.Spec(h.binary, "listen")
 	spec.Restart = workload.RestartOnFailure // a hung instance counts as failed regardless of its exit code
 	spec.Ports = []workload.Port{{Host: port, Container: port}}
@@ -243,7 +243,7 @@ func TestJobFailsAtItsTimeout(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "listen")
-	port := freePort(t)
+	port := testenv.UnusedAddress(t).Port()
 	spec.Ports = []workload.Port{{Host: port, Container: port}}
 	spec.Job = true
 	spec.Restart = workload.RestartOnFailure

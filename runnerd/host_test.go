@@ -18,7 +18,7 @@ func TestInstancesFollowTheAddressOfTheHost(t *testing.T) {
 	h.timing.Liveness = 400 * time.Millisecond
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "listen")
-	port := freePort(t)
+	port := testenv.UnusedAddress(t).Port()
 	spec.Ports = []workload.Port{{Container: port, Host: port}}
 	spec.Health = workload.Health{Kind: workload.HealthTCP, Port: port, IntervalMillisecond: 100, FailuresMax: 2}
 	id := client.Start("spread.listen", 0, spec)

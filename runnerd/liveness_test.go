@@ -19,7 +19,7 @@ func TestFailingHealthCheckRestartsOnlyAService(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 
 	startSick := func(key string, isJob bool) func() *runnerpb.Instance {
-		port := freePort(t)
+		port := testenv.UnusedAddress(t).Port()
 		spec := runnerdtest.Spec(h.binary, "listen")
 		spec.Job = isJob
 		spec.Restart = workload.RestartOnFailure

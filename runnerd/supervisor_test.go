@@ -2,7 +2,6 @@ package runnerd_test
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -147,16 +146,6 @@ func (h *host) instanceFile(id runnerd.InstanceID, name string) string {
 	return filepath.Join(h.directory, "instances", id.String(), name)
 }
 
-func freePort(t *testing.T) uint16 {
-	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer listener.Close()
-	return uint16(listener.Addr().(*net.TCPAddr).Port)
-}
-
 func TestStartRunsAndStopRemoves(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
@@ -285,7 +274,7 @@ func TestReadinessFollowsTheHealthCheck(t *testing.T) {
 	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
-	port := freePort(t)
+	port := testenv.UnusedAddress(t).Port()
 	spec := runnerdtest.Spec(h.binary, "listen")
 	spec.Ports = []workload.Port{{Host: port, Container: port}}
 	spec.Health = workload.Health{Kind: workload.HealthHTTP, Port: port, Path: "/", IntervalMillisecond: 100}
@@ -307,7 +296,7 @@ func TestReadinessFollowsTheHealthCheck(t *testing.T) {
 	os.Remove(sick)
 	client.Await(id, ready)
 
-	port = freePort(t)
+	port = testenv.UnusedAddress(t).Port()
 	deaf := runnerdtest.Spec(h.binary, "sleep") // never listens
 	deaf.Ports = []workload.Port{{Host: port, Container: port}}
 	id = client.Start("spread.deaf", 0, deaf)

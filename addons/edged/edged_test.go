@@ -35,15 +35,8 @@ func listenAt(t *testing.T, address string) net.Listener {
 	return listener
 }
 
-// unusedAddress returns a loopback address that no other test uses, so its port stays free.
-func unusedAddress(t *testing.T, host string) string {
-	listener := listenAt(t, host+":0")
-	defer listener.Close()
-	return listener.Addr().String()
-}
-
 func TestAnEdgeWithoutMeshdSendsVisitorsAwayWhileItCanServeNoRoute(t *testing.T) {
-	public, instance := unusedAddress(t, "127.0.81.1"), unusedAddress(t, "127.0.81.2")
+	public, instance := testenv.UnusedAddress(t).String(), testenv.UnusedAddress(t).String()
 	options := policyfile.Options{Path: filepath.Join(t.TempDir(), "edged.policy"), Directory: t.TempDir()}
 	if err := os.WriteFile(options.Path, []byte("listen http "+public+"\n"), 0o600); err != nil {
 		t.Fatal(err)

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -96,13 +95,7 @@ func startServer(t *testing.T, path, program string, arguments ...string) string
 		t.Skip("needs " + program)
 	}
 
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	address := listener.Addr().String()
-	listener.Close()
+	address := testenv.UnusedAddress(t).String()
 	for i := range arguments {
 		arguments[i] = strings.ReplaceAll(arguments[i], "ADDRESS", address)
 	}

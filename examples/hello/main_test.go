@@ -10,6 +10,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 func get(t *testing.T, url string) (int, string) {
@@ -42,13 +44,7 @@ func TestAnswersNameTheCell(t *testing.T) {
 }
 
 func TestStopClosesTheListenerAndEndsCleanly(t *testing.T) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	address := listener.Addr().String()
-	listener.Close()
+	address := testenv.UnusedAddress(t).String()
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -41,13 +40,7 @@ func startDaemon(t testing.TB, driver string) *running {
 // launchWith is like startDaemon with custom reactor sizes.
 func launchWith(t testing.TB, driver string, sizes reactor.Options) *running {
 	t.Helper()
-	free, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	address := free.LocalAddr().(*net.UDPAddr).AddrPort()
-	free.Close()
+	address := testenv.UnusedAddress(t)
 	directory := t.TempDir()
 
 	r := &running{t: t, options: Options{

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -108,8 +107,6 @@ func launchExample(t *testing.T) (socket string) {
 	check(err, os.Chmod(root, 0o755))
 	t.Cleanup(func() { os.RemoveAll(root) })
 	check(exec.Command("install", os.Args[0], root+"/meshd").Run(), os.Link(root+"/meshd", root+"/exampled"))
-	free, err := net.ListenPacket("udp4", "127.0.0.1:0")
-	check(err, free.Close())
 
 	o := launcher.Options{Directory: root + "/state", RunDirectory: root + "/run", ConfigDirectory: root}
 	if testenv.Has(testenv.OtherUsers) {
@@ -120,7 +117,7 @@ func launchExample(t *testing.T) (socket string) {
 
 	socket = root + "/run/socket"
 	o.Meshd = launcher.Program{Name: "meshd", Path: root + "/meshd", Confinement: launcher.Confinement{Identity: o.Identity},
-		Arguments: []string{root + "/state/meshd", socket, free.LocalAddr().String()}}
+		Arguments: []string{root + "/state/meshd", socket, testenv.UnusedAddress(t).String()}}
 	spec := launcher.HelperSpec{Name: "exampled", User: "colloid-exampled", Capabilities: []uintptr{unix.CAP_NET_RAW}}
 	program, err := spec.Program(root+"/exampled", o)
 	check(err)

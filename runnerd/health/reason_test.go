@@ -60,13 +60,7 @@ func TestFailingCheckReason(t *testing.T) {
 	t.Cleanup(func() { silent.Close() })
 	silentPort := uint16(silent.Addr().(*net.TCPAddr).Port)
 
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	closedPort := uint16(closed.Addr().(*net.TCPAddr).Port)
-	closed.Close()
+	closedPort := testenv.UnusedAddress(t).Port()
 	http := func(port uint16, path string) workload.Health {
 		return workload.Health{Kind: workload.HealthHTTP, Port: port, Path: path, TimeoutMillisecond: 300}
 	}

@@ -3,7 +3,6 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -183,13 +182,7 @@ func TestDemoRehearsesAUsersProject(t *testing.T) {
 
 // startDockerRegistry runs Docker's registry on loopback, and returns its address.
 func startDockerRegistry(t *testing.T) string {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	listener.Close()
-
-	address, directory := listener.Addr().String(), t.TempDir()
+	address, directory := testenv.UnusedAddress(t).String(), t.TempDir()
 	config := filepath.Join(directory, "config.yml")
 	os.WriteFile(config, fmt.Appendf(nil, "{version: 0.1, http: {addr: %q}, storage: {filesystem: {rootdirectory: %q}}}", address, directory), 0o600)
 
@@ -199,7 +192,7 @@ func startDockerRegistry(t *testing.T) string {
 	}
 	t.Cleanup(func() { server.Wait() })
 
-	err = cluster.WaitFor(t.Context(), waitTimeout, "the registry", func(context.Context) error {
+	err := cluster.WaitFor(t.Context(), waitTimeout, "the registry", func(context.Context) error {
 		_, err := fetchPage(http.DefaultClient, "http://"+address+"/v2/")
 		return err
 	})

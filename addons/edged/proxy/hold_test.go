@@ -165,7 +165,7 @@ func TestBrokenRequestIsSentAgainOnlyIfItIsInnocent(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			listener := must(net.Listen("tcp", "127.0.0.1:0"))
+			listener := must(net.Listen("tcp", testenv.UnusedAddress(t).String()))
 			exited := make(chan bool)
 			var dying http.Server
 			dying.Handler = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -193,7 +193,7 @@ func TestBrokenRequestIsSentAgainOnlyIfItIsInnocent(t *testing.T) {
 
 func TestPostAfterAPowerCutWaitsForTheSuccessor(t *testing.T) {
 	t.Parallel()
-	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	listener := must(net.Listen("tcp", testenv.UnusedAddress(t).String()))
 	server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/after" {
 			panic(http.ErrAbortHandler) // a dead host never answers

@@ -20,7 +20,7 @@ import (
 // upstream is a fake upstream resolver that sends invalid responses and then answers with 192.0.2.1.
 func upstream(t *testing.T, answer func(raw []byte) [][]byte) netip.AddrPort {
 	t.Helper()
-	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 2)})
+	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 2), Port: int(testenv.UnusedAddress(t).Port())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func serve(t *testing.T, options Options) netip.AddrPort {
 	t.Helper()
 	s := New(options)
 	t.Cleanup(s.Close)
-	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(testenv.UnusedAddress(t)))
 	if err != nil {
 		t.Fatal(err)
 	}

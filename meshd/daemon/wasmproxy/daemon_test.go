@@ -1,11 +1,11 @@
 package wasmproxy_test
 
 import (
-	"net"
 	"net/netip"
 	"path/filepath"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/daemon"
 	"colloid.net/meshd/daemon/wasmproxy"
@@ -15,16 +15,10 @@ import (
 func init() { wasmproxy.StartDaemon = startDaemon }
 
 func startDaemon(t testing.TB, seed netip.AddrPort) (*wasmproxy.Proxy, string, netip.AddrPort) {
-	free, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	free.Close()
 	directory := t.TempDir()
 	options := daemon.Options{
 		Directory: filepath.Join(directory, "state"), Socket: filepath.Join(directory, "s", "sock"),
-		Bind: free.LocalAddr().(*net.UDPAddr).AddrPort(), Driver: "epoll", LauncherFD: -1, JoinToken: &seal.Key{1}, Quiet: true,
+		Bind: testenv.UnusedAddress(t), Driver: "epoll", LauncherFD: -1, JoinToken: &seal.Key{1}, Quiet: true,
 	}
 
 	d, err := daemon.Open(options)
