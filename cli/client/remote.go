@@ -183,7 +183,7 @@ func (a *App) firstCell(target *Context) (chosen *link, failed []ssh.Destination
 	}
 
 	if chosen == nil {
-		return nil, nil, &exit.Error{Code: exit.Unreachable, Lines: output.Group(failures...)}
+		return nil, nil, &exit.Error{Code: exit.Unreachable, Lines: append(output.Group(failures...), adviseOtherHosts(target)...)}
 	}
 
 	r := &a.remote
@@ -199,6 +199,17 @@ func (a *App) firstCell(target *Context) (chosen *link, failed []ssh.Destination
 	}
 
 	return chosen, failed, nil
+}
+
+// adviseOtherHosts returns the remedy for a context that was copied from a lone host before the cluster grew.
+func adviseOtherHosts(target *Context) []string {
+	wasCopied := target.Local.Host != "" && len(target.Cells) == 1 && !target.IsLocal(target.Cells[0])
+	if !wasCopied {
+		return nil
+	}
+
+	return []string{"  If the cluster has gained another host, run `" + cmdline.Format("colloid context set %s USER@HOST", target.Name) +
+		"` with that host, and then `colloid cluster pull`."}
 }
 
 // noteID records the ID that a host's cell reports for the first time. A revoked host could report another one later, so

@@ -301,6 +301,7 @@ func (c *change) applyAndAnnounce(ctx context.Context, destinations ...ssh.Desti
 	}
 
 	c.warnOfLocalKeys()
+	c.noteMovedProjects()
 	return c.reportRedundancy(ctx)
 }
 
@@ -357,8 +358,8 @@ func ReplaceCommand(a *client.App) *cobra.Command {
 		Use:   "replace OLD-HOST [[USER@]NEW-HOST[:PORT]]",
 		Short: "Set up a host in place of a dead or revoked one",
 		Long: `Removes OLD-HOST from the cluster, and sets up NEW-HOST with the same labels and policy, as "colloid cells add"
-would. Without NEW-HOST, the command expects the new machine at the old SSH address. It is safe to interrupt and to
-repeat.
+would. OLD-HOST is its name in the cluster file or in "colloid cells". Without NEW-HOST, the command expects the new
+machine at the old SSH address. It is safe to interrupt and to repeat.
 
 If the cluster has only one host, NEW-HOST can be a server that was started from a disk image of that host. The command
 then asks whether the original is off for good, and continues with the workloads and the data of the image.
@@ -377,6 +378,7 @@ If the old machine or its disk may be in other hands, run "colloid cells revoke"
 				return err
 			}
 
+			destinations[0] = c.resolveHostname(destinations[0])
 			next := destinations[len(destinations)-1]
 			if err := c.replaceHost(command.Context(), destinations[0], next); err != nil || c.dryRun {
 				return err
@@ -392,6 +394,32 @@ If the old machine or its disk may be in other hands, run "colloid cells revoke"
 	return command
 }
 
+// resolveHostname returns the file's destination for the name that `colloid status` shows. The file may know that host by its
+// address, as after `colloid init localhost`. Any other name is returned as it is.
+func (c *change) resolveHostname(name ssh.Destination) ssh.Destination {
+	if c.file.Host(name) != nil || c.seed == nil {
+		return name
+	}
+
+	cell, err := client.FindCell(c.seed.status.Cells, name.Host)
+	entry := c.file.HostOf(cell.ID)
+	if err != nil || cell.Hostname != name.Host || entry == nil {
+		return name
+	}
+
+	name.Host, name.Port = entry.Destination.Host, entry.Destination.Port
+	return name
+}
+
+// errNoHost names the hosts that the file has in place of a destination.
+func (c *change) errNoHost(destination ssh.Destination) error {
+	var listed []string
+	for _, entry := range c.file.Hosts {
+		listed = append(listed, entry.Destination.String())
+	}
+	return exit.Errorf(exit.Usage, "%s has no host %s\n  Name one of these: %s.", c.path, destination, strings.Join(listed, ", "))
+}
+
 func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) error {
 	if h, original := c.findOriginal(ctx, next); original != "" {
 		return c.adoptCopy(ctx, h, original)
@@ -400,7 +428,7 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 	entry, successor := c.file.Host(old), c.file.Host(next)
 	switch {
 	case entry == nil && successor == nil:
-		return exit.Errorf(exit.Usage, "%s has no host %s\n  Add the new one with `colloid cells add`.", c.path, old)
+		return c.errNoHost(old)
 	case entry == nil, entry == successor && c.runsItsCell(entry): // an earlier run has come this far
 		return c.applyAndAnnounce(ctx, successor.Destination)
 	case successor != nil && successor != entry:

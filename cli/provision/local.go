@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/moved"
 )
 
 // resolveLocalhost replaces localhost among some destinations with this machine's address, which the other hosts and operators
@@ -71,6 +72,17 @@ func (c *change) warnOfLocalKeys() {
 	c.app.Talk("warning: your keys are on this host, so an intruder here would control all hosts, and losing this host loses the keys\n"+
 		"  To move them, copy %s to ~/.config/colloid on your own machine, and %s to any directory there.\n"+
 		"  Check that `colloid status` works in that directory, and then delete %[1]s here.", directory, c.path)
+}
+
+// noteMovedProjects says which parts of a moved project get no copy on the other hosts.
+func (c *change) noteMovedProjects() {
+	list, _ := moved.Read(c.app.Variable) // `colloid moved` reports a failure
+	if len(list) == 0 || len(c.file.Hosts) == 1 || !slices.ContainsFunc(c.target.Cells, c.target.IsLocal) {
+		return
+	}
+
+	c.app.Talk("note: your cron jobs and the docker command for moved projects stay on this host, and stop if it fails\n" +
+		"  To run a job from any host, see \"Cron jobs\" in docs/guides/setup.md.")
 }
 
 // noteDocker names the hosts whose Docker may have a project to move. Only a command on such a host can find that project.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -65,6 +66,11 @@ func (p *packageFlags) findSource(a *client.App, c *client.Context) (source, err
 // findLocation returns the first location of: the flag, the environment, the context, and the directory dist of the
 // build that this binary is from. The working directory is no candidate, because its packages would run as root.
 func findLocation(a *client.App, flag, remembered string) (string, error) {
+	// A context outlives a source tree, and may have been copied from another machine.
+	if _, err := os.Stat(remembered); filepath.IsAbs(remembered) && errors.Is(err, fs.ErrNotExist) {
+		remembered = ""
+	}
+
 	given := cmp.Or(flag, a.Variable(environmentPackages), remembered)
 	switch {
 	case strings.Contains(given, "://") && strings.Contains(given, "@"):

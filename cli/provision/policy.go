@@ -277,7 +277,7 @@ func (e *policyEdit) editClusterFile(c *change) error {
 	for _, destination := range destinations {
 		entry := c.file.Host(destination)
 		if entry == nil {
-			return exit.Errorf(exit.Usage, "%s has no host %s", c.path, destination)
+			return c.errNoHost(destination)
 		}
 		selected = append(selected, entry)
 	}

@@ -163,7 +163,8 @@ func spareVoters(v *api.VolumeStatus, cell string) (spare int, votes bool) {
 func NoteDeparture(a *client.App, status *api.Status, cell string) {
 	if names := AttachedOn(status, cell); len(names) > 0 {
 		a.Talk("warning: the live directories of %s stay locked on that host\n"+
-			"  To get their files, stop the project and run `colloid volumes detach` there first. Afterwards, only --no-data works.",
+			"  If that host still runs, first stop the project and run `colloid volumes detach` there to get their files. "+
+			"Afterwards, only --no-data works.",
 			strings.Join(names, ", "))
 	}
 
