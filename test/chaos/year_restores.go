@@ -103,6 +103,12 @@ func (y *year) interruptRestore() {
 		y.must(y.powerOff(h))
 	}
 
+	// The restore can be finished without the host only if the cluster has another.
+	staysOff := losesHost && len(y.hosts) > 1
+	if losesHost && !staysOff {
+		y.must(y.powerOn(h))
+	}
+
 	isHeld := func(w api.WorkloadStatus) bool { return w.Restoring }
 	hasGoneBack := false
 	y.await(func() error {
@@ -126,7 +132,7 @@ func (y *year) interruptRestore() {
 
 	y.judge.Deployed(y.deployed.String(), time.Now())
 	y.expectMarker(marker, hasGoneBack)
-	if losesHost {
+	if staysOff {
 		y.must(y.powerOn(h))
 	}
 }
