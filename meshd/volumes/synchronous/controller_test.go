@@ -253,6 +253,25 @@ func TestANewVolumeIsNotMountedBeforeItHasThreeVoters(t *testing.T) {
 	}
 }
 
+func TestANewVolumeBlamesOnlyHostsThatAreDown(t *testing.T) {
+	for want, down := range map[string][]wire.CellID{"": nil, "the host that was creating": {2}, "only one of two": {3}} {
+		c := newCell(t, 3)
+		for _, id := range down {
+			c.kill(id)
+		}
+
+		// The new voter has yet to report.
+		s := c.status(2, 2, 2, 3)
+		s.Formatted = false
+		c.report(2, s)
+		c.wait(time.Second)
+
+		if got := c.alarm(api.AlarmVolumeUnavailable).Text; !strings.Contains(got, want) || (want == "" && got != "") {
+			t.Errorf("with %v down, the alarm is %q, want %q", down, got, want)
+		}
+	}
+}
+
 func TestANewVolumeGivesUpWaitingForItsThirdVoterOnly(t *testing.T) {
 	for _, voters := range [][]wire.CellID{{1}, {1, 2}} {
 		c := newCell(t, 3)
