@@ -219,11 +219,20 @@ func (y *year) powerOffAll() {
 
 func (y *year) drainHost() {
 	h, _ := y.victim()
+	isDisturbed := y.pending != nil
 	y.operate("colloid cells drain " + h.Name)
 
-	left, err := h.Run(y.ctx, "pgrep -ax 'shop|postgres' || true")
-	y.must(err)
-	y.judge.Check(judge.Effective, expect(left == "", "%s was drained, but runs %s", h.Name, left))
+	isEmpty := func() error {
+		left, err := h.Run(y.ctx, "pgrep -ax 'shop|postgres' || true")
+		return cmp.Or(err, expect(left == "", "%s was drained, but runs %s", h.Name, left))
+	}
+
+	// One of two hosts stands in while the other is down, and then has to give the work back.
+	if isDisturbed && len(y.hosts) == 2 {
+		y.judge.Check(judge.Effective, y.poll(isEmpty))
+	} else {
+		y.judge.Check(judge.Effective, isEmpty())
+	}
 
 	y.operate("colloid cells uncordon " + h.Name)
 }
