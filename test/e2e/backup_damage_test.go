@@ -24,10 +24,12 @@ func startDamagedPhotos(t *testing.T) (f *backupFixture, id string, repair func(
 	f.backup(0, "verify")
 	f.awaitStatus("the time of the check", func(s *api.Status) bool { return !s.Volumes[0].BackupVerified.IsZero() })
 
-	// The middle of the part is far from the structures of ext4.
+	// Only photos do not compress. Any other blob, such as zeros, would return with the next backup.
 	repair(`tree=$(restic snapshots --no-lock --json --path /segments.tar | jq -r '.[0].tree')
-		blob=$(restic cat --no-lock --quiet blob $tree | jq -r '.nodes[0].content | .[length * 3 / 4 | floor]')
 		for index in $(ls $RESTIC_REPOSITORY/index); do restic cat --no-lock index $index; done >indexes
+		jq '.packs[].blobs[] | select(.length >= (.uncompressed_length // error("the repository does not compress"))) | .id' indexes >photos
+		blob=$(restic cat --no-lock --quiet blob $tree |
+			jq -r --slurpfile photos photos '.nodes[0].content | map(select(IN($photos[]))) | .[length / 2 | floor]')
 		set -- $(jq -r --arg blob $blob '.packs[] | .id as $pack | .blobs[] | select(.id == $blob) | $pack, .offset' indexes)
 		printf damage | dd of=$RESTIC_REPOSITORY/data/${1:0:2}/$1 bs=1 seek=$(($2 + 20)) conv=notrunc`)
 	return f, id, repair

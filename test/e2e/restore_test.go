@@ -468,15 +468,11 @@ func (f shopFixture) chooseRelease(number int) {
 }
 
 // abortLateRestore ends a restore that a host has brought back, after it had died as the only one that knew of it.
+// Status cannot tell whether there is one, because that host may not have heard yet that the restore has finished.
 func (f shopFixture) abortLateRestore() {
-	status, err := f.Running()[0].Status(f.t.Context())
-	f.must(err)
-
-	for _, w := range status.Workloads {
-		if w.Restoring {
-			f.colloid(0, "", "restore", "shop", "--abort")
-			return
-		}
+	output, err := f.Running()[0].CLI(f.t.Context(), "restore", "shop", "--abort").CombinedOutput()
+	if err != nil && !strings.Contains(string(output), "no unfinished restore") {
+		f.t.Fatalf("abort a late restore: %v\n%s", err, output)
 	}
 }
 

@@ -277,6 +277,7 @@ func (s *smallShop) restoreAsAdvised(text string) {
 
 func (s *smallShop) rescueAsAdvised() {
 	status := s.eventually("colloid status", "volumes promote")
+	s.eventually("colloid volumes -o json", "last_backup") // the host has just booted
 	s.restoreAsAdvised(s.show("yes | "+s.advised(status, "colloid volumes promote"), "mix old and new data", "The newest backup has"))
 }
 
