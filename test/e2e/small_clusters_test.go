@@ -320,9 +320,12 @@ func TestOneHostRecoversByItsOwnAdvice(t *testing.T) {
 
 	disaster("a full disk", func() {
 		s.on(h, "fallocate -l $(df -B1 --output=avail /var | tail -n 1) /var/ballast || true")
-		status := s.eventually("colloid status", `Free \d+ MiB`)
+		s.eventually("colloid status", `Free \d+ MiB`)
 		t.Log(s.query("CREATE TABLE large AS SELECT generate_series(1, 3000000)"))
+
+		status := s.eventually("colloid status", `Free \d+ MiB`)
 		s.on(h, "truncate -s -"+regexp.MustCompile(`Free (\d+) MiB`).FindStringSubmatch(status)[1]+"M /var/ballast")
+		s.eventually(`colloid exec shop-db -- sh -c 'echo x | dd of=/var/lib/postgresql/probe conv=fsync' && echo written`, "written")
 	})
 
 	s.step("the host dies", func() {
