@@ -35,9 +35,9 @@ func TestCheckValidatesWithoutStarting(t *testing.T) {
 		t.Error("a check that is admitted left an instance")
 	}
 
-	refused := runnerdtest.IDOf(check(spec(19999)).Id)
+	refused := runnerdtest.IDOf(check(spec(16999)).Id)
 	client.Await(refused, denied)
-	if reason := client.Instance(refused).Reason; !strings.Contains(reason, "19999") {
+	if reason := client.Instance(refused).Reason; !strings.Contains(reason, "16999") {
 		t.Errorf("%q", reason)
 	}
 
@@ -46,8 +46,8 @@ func TestCheckValidatesWithoutStarting(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	h.replacePolicy(strings.Replace(string(text), "port 20000-60000", "port 19999-60000", 1))
-	check(spec(19999)) // clears the earlier denial
+	h.replacePolicy(strings.Replace(string(text), "port 17000-60000", "port 16999-60000", 1))
+	check(spec(16999)) // clears the earlier denial
 	client.AwaitGone(refused)
 	if i := client.Instance(runs); i == nil || i.State != runnerpb.InstanceState_INSTANCE_STARTING {
 		t.Errorf("running instance: %v", i)

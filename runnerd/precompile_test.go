@@ -342,7 +342,7 @@ func TestPrefetchChecksPolicy(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "sleep")
-	spec.Ports = []workload.Port{{Host: 19999, Container: 19999}}
+	spec.Ports = []workload.Port{{Host: 16999, Container: 16999}}
 	id := client.Prepare("spread.web", 0, spec)
 	client.Await(id, denied)
 	if n := client.Prepared(id); n != 0 {
@@ -350,7 +350,7 @@ func TestPrefetchChecksPolicy(t *testing.T) {
 	}
 
 	text, _ := os.ReadFile(h.policy)
-	h.replacePolicy(strings.Replace(string(text), "port 20000-60000", "port 19999-60000", 1))
+	h.replacePolicy(strings.Replace(string(text), "port 17000-60000", "port 16999-60000", 1))
 	spec.EnvironmentDigest = [32]byte{}
 	client.Prepare("spread.web", 0, spec)
 	if reason := client.AwaitPrepared(id, 1); reason != "" {

@@ -68,7 +68,7 @@ func account() string { return fmt.Sprint(os.Geteuid()) }
 
 func (h *host) writePolicy(more string) {
 	h.t.Helper()
-	text := fmt.Sprintf("process %s { sha256 %s; user %s; args any; env any; port 20000-60000 }\n%s\n",
+	text := fmt.Sprintf("process %s { sha256 %s; user %s; args any; env any; port 17000-60000 }\n%s\n",
 		h.binary, h.digest, account(), more)
 	h.replacePolicy(text)
 }
