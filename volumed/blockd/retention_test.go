@@ -251,7 +251,7 @@ func TestAProtectedSnapshotYieldsOnlyIfItsVolumeHasFilledTheDisk(t *testing.T) {
 			o := newSoleOwner(t)
 			setRoom := func(room int64) {
 				o.taken.Store(1<<30 - room)
-				o.await("the new room", func() bool { return (o.volume.room.Potential-room)/(50<<20) == 0 })
+				o.await("the new room", func() bool { return o.volume.room.isKnown && (o.volume.room.Potential-room)/(50<<20) == 0 })
 			}
 
 			o.fill("abcdefgh")
