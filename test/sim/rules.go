@@ -480,6 +480,26 @@ func (w *World) datagramRate(d time.Duration) float64 {
 	return float64(after-before) / d.Seconds() / float64(len(w.nodes))
 }
 
+// idleDatagramRate returns the datagram rate of the first minute in which no instance starts and no replica is added or
+// removed. Work can begin late: a move waits for the end of a cell's flap damping, a rollout for an instance that is slow
+// to stop, and a lost replica is rebuilt only after a delay. If the work never ends, it returns the rate of the last try.
+func (w *World) idleDatagramRate() (rate float64) {
+	const tries = 4
+	for range tries {
+		began, replicasBefore := w.now, w.allBlockReplicas()
+		rate = w.datagramRate(time.Minute)
+
+		hasStarted := func(n *Node) bool {
+			return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.started >= began })
+		}
+		if !slices.ContainsFunc(w.nodes, hasStarted) && slices.Equal(w.allBlockReplicas(), replicasBefore) {
+			break
+		}
+	}
+
+	return rate
+}
+
 func (w *World) allBlockReplicas() (all []*blockReplica) {
 	for _, n := range w.nodes {
 		all = append(all, n.blockd.replicas...)
@@ -504,17 +524,7 @@ func checkIdle() *Checker {
 			return nil
 		}
 
-		// A move may have waited for the end of a cell's flap damping, and a lost replica is rebuilt only after a delay. The
-		// cluster is then idle only in the next minute.
-		began, replicasBefore := w.now, w.allBlockReplicas()
-		rate := w.datagramRate(time.Minute)
-		hasStarted := func(n *Node) bool {
-			return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.started >= began })
-		}
-		if slices.ContainsFunc(w.nodes, hasStarted) || !slices.Equal(w.allBlockReplicas(), replicasBefore) {
-			rate = w.datagramRate(time.Minute)
-		}
-
+		rate := w.idleDatagramRate()
 		w.examined("AVAIL-4")
 		most := idleDatagrams
 		if len(w.options.NAT) > 0 {
