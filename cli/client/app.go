@@ -17,6 +17,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"colloid.net/cli/accept"
+	"colloid.net/cli/asroot"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
@@ -72,7 +74,10 @@ type App struct {
 	Watches atomic.Bool
 	// Result collects the command's changes; see WantResult.
 	Result Result
+	// Accepted has the refusals that the operator has lifted; see RegisterAccept.
+	Accepted accept.Set
 
+	asRoot        atomic.Pointer[asroot.Runner]
 	wantsResult   bool
 	project       localProject
 	remote        remote
@@ -84,6 +89,12 @@ type App struct {
 	hasDeclined   bool                // see askOnce
 	said          sync.Map            // see TalkOnce
 	showsProgress atomic.Bool         // the last line of the terminal is that of a Progress
+}
+
+// AsRoot returns the way to run programs as root on this machine.
+func (a *App) AsRoot() *asroot.Runner {
+	a.asRoot.CompareAndSwap(nil, &asroot.Runner{IsRoot: a.Root, MayAsk: a.IsInteractive()})
+	return a.asRoot.Load()
 }
 
 // UsesANSI reports whether output to w may have colours, and may redraw lines.

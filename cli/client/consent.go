@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/filetree"
-	"colloid.net/cli/moved"
 	"colloid.net/internal/safepath"
 )
 
@@ -70,8 +70,8 @@ func (a *App) AllowedPaths() (all []string) {
 
 // wasAllowedInMove reports whether the project at root has moved from this host's Docker, and could use a path then.
 func (a *App) wasAllowedInMove(root, path string) bool {
-	list, _ := moved.Read(a.Variable) // without the list, the operator is asked
-	return slices.ContainsFunc(list, func(p moved.Project) bool {
+	list, _ := movedlist.Read(a.Variable) // without the list, the operator is asked
+	return slices.ContainsFunc(list, func(p movedlist.Project) bool {
 		return slices.Contains(p.Allowed, path) && filetree.RootOf(p.Directory, a.home()) == root
 	})
 }

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"colloid.net/cli/compose"
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/moved"
 	"colloid.net/internal/cmdline"
 )
 
@@ -118,20 +118,20 @@ func (a *App) Unalias(name string, precedence Precedence) (reference string, err
 }
 
 // containerNamed returns the container with a name and its project, or nil.
-func (a *App) containerNamed(name string) (LocalProject, *moved.Container) {
+func (a *App) containerNamed(name string) (LocalProject, *movedlist.Container) {
 	if a.Variable(cmdline.EnvironmentNoProject) != "" {
 		return LocalProject{}, nil
 	}
 
 	selected, _ := a.LocalProject() // looking up the name as a service reports the error
 	if selected.File != nil && a.Dialect != DialectDocker {
-		inFile := moved.List{{Containers: selected.File.Containers()}}
+		inFile := movedlist.List{{Containers: selected.File.Containers()}}
 		if _, c := inFile.Container(name); c != nil {
 			return selected, c
 		}
 	}
 
-	list, _ := moved.Read(a.Variable) // the name is then not found, and `colloid moved` says why
+	list, _ := movedlist.Read(a.Variable) // the name is then not found, and `colloid moved` says why
 	project, c := list.Container(name)
 	if c == nil || a.HostContext() != "" {
 		return LocalProject{}, nil

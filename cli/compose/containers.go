@@ -6,17 +6,17 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"colloid.net/cli/moved"
+	"colloid.net/cli/docker/movedlist"
 )
 
 // Containers returns the containers that Docker Compose would create for the services of all profiles. A service with a scale
 // of 0 has the name that it would get from `--scale`.
-func (p *Project) Containers() (all []moved.Container) {
+func (p *Project) Containers() (all []movedlist.Container) {
 	services := p.model.AllServices()
 	for _, name := range sorted(services) {
 		s := services[name]
 		for number := 1; number <= max(1, s.GetScale()); number++ {
-			all = append(all, moved.Container{
+			all = append(all, movedlist.Container{
 				Name:    cmp.Or(s.ContainerName, fmt.Sprintf("%s-%s-%d", p.Spelling, name, number)),
 				Service: name,
 				Number:  number,

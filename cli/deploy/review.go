@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
@@ -31,9 +32,17 @@ var exitStatuses = map[plan.Code]int{
 
 // Prepare returns the plan for a goal, unless the planner or the hosts refuse it. It writes nothing.
 func Prepare(s *client.Session, goal plan.Goal) (*Change, error) {
-	c, err := makePlan(s, goal)
+	c, err := Propose(s, goal)
 	if err != nil {
 		return nil, err
+	}
+
+	// The operator may lift the last refusal on a terminal, and that can change the plan.
+	if refusals := c.Refusals(); len(refusals) > 0 && len(s.App.Unaccepted(refusals)) == 0 {
+		c, err = Propose(s, goal)
+		if err != nil {
+			return nil, err
+		}
 	}
 	if err := c.Refusal(); err != nil {
 		_ = c.adviseOnConflicts() // the refusal decides the exit status
@@ -49,6 +58,14 @@ func Prepare(s *client.Session, goal plan.Goal) (*Change, error) {
 		return c, nil
 	}
 	return c, c.validate()
+}
+
+// Refusals returns the findings that refuse the plan.
+func (c *Change) Refusals() (refusals []accept.Refusal) {
+	for _, f := range c.At(plan.LevelRefuse) {
+		refusals = append(refusals, f.Refusal())
+	}
+	return refusals
 }
 
 // Refusal returns an error that lists the findings which refuse the plan, or nil.

@@ -28,8 +28,9 @@ type Change struct {
 	registers *client.Registers
 }
 
-// makePlan returns the plan for a goal, even if a finding refuses it. It sets the digests of the goal's environments.
-func makePlan(s *client.Session, goal plan.Goal) (*Change, error) {
+// Propose returns the plan for a goal, even if a finding refuses it. It sets the digests of the goal's environments.
+func Propose(s *client.Session, goal plan.Goal) (*Change, error) {
+	goal.Accepted = s.App.Accepted
 	for _, d := range goal.Workloads {
 		if err := digestEnvironment(s, d); err != nil {
 			return nil, err

@@ -13,9 +13,9 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
+	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
-	"colloid.net/cli/movedcmd"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/hostaccess"
@@ -290,7 +290,7 @@ func (r request) send(ctx context.Context, a *client.App) (done response, err er
 		done = r.answer(ctx, a)
 	} else {
 		input, _ := json.Marshal(r) // it has only strings and booleans
-		output, err := movedcmd.AsRoot(ctx, a, input, "volumes", rootCommandName)
+		output, err := hostsetup.AsRoot(ctx, a, input, "volumes", rootCommandName)
 		if err != nil {
 			return done, err
 		}

@@ -1,33 +1,27 @@
 package live
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
 
+	"colloid.net/cli/asroot"
+	"colloid.net/cli/docker/engine"
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/filetree"
-	"colloid.net/cli/moved"
 	"colloid.net/internal/workload"
 )
-
-// dockerContainer is a part of the output of `docker inspect`.
-type dockerContainer struct {
-	Name   string
-	Config struct{ Labels map[string]string }
-	Mounts []struct{ Source, Propagation string }
-}
 
 // checkDocker returns an error if a container of Docker uses the directory, or if Docker could start the project on it.
 func (h *host) checkDocker() error {
 	getenv := func(name string) string {
 		if name == "PATH" {
-			return systemPath
+			return asroot.SystemPath
 		}
 		return h.app.Variable(name)
 	}
 
-	list, err := moved.Read(getenv)
+	list, err := movedlist.Read(getenv)
 	if err != nil {
 		return err
 	}
@@ -40,13 +34,13 @@ func (h *host) checkDocker() error {
 
 	hasHadProject := project != nil
 	for _, c := range containers {
-		hasHadProject = hasHadProject || c.Config.Labels["com.docker.compose.project"] == h.Spelling
-		if err := c.checkMounts(h.Path, h.Force); err != nil {
+		hasHadProject = hasHadProject || c.Config.Labels[engine.LabelProject] == h.Spelling
+		if err := checkContainer(c, h.Path, h.Force); err != nil {
 			return err
 		}
 	}
 
-	isRouted := project != nil && moved.PlanLinks(getenv).AreInstalled()
+	isRouted := project != nil && movedlist.PlanLinks(getenv).AreInstalled()
 	switch {
 	case !hasHadProject || isRouted || h.Force:
 		return nil
@@ -58,8 +52,7 @@ func (h *host) checkDocker() error {
 		"  To send such commands to Colloid, run `colloid moved link`. Or add --force.")
 }
 
-func (c dockerContainer) checkMounts(path string, force bool) error {
-	name := strings.TrimPrefix(c.Name, "/")
+func checkContainer(c engine.Container, path string, force bool) error {
 	for _, m := range c.Mounts {
 		source := filetree.ResolveNew(m.Source)
 		seesNewMounts := strings.HasSuffix(m.Propagation, "slave") || strings.HasSuffix(m.Propagation, "shared")
@@ -67,37 +60,25 @@ func (c dockerContainer) checkMounts(path string, force bool) error {
 		switch {
 		case m.Source == "":
 		case workload.IsWithin(source, path):
-			return fmt.Errorf("Docker's container %s mounts %s\n  Remove that container.", name, m.Source)
+			return fmt.Errorf("Docker's container %s mounts %s\n  Remove that container.", c.Name, m.Source)
 		case workload.IsWithin(path, source) && !seesNewMounts && !force:
 			return fmt.Errorf("Docker's container %s mounts %s, and would find the directory empty or outdated\n"+
-				"  Give that mount the propagation rslave. If the container does not read the directory, add --force.", name, m.Source)
+				"  Give that mount the propagation rslave. If the container does not read the directory, add --force.", c.Name, m.Source)
 		}
 	}
 	return nil
 }
 
 // dockerContainers returns all containers of the engine that had a project, which may be nil. A host without an engine has none.
-func (h *host) dockerContainers(project *moved.Project, getenv func(string) string) (all []dockerContainer, err error) {
-	engine := moved.DefaultEngine
+func (h *host) dockerContainers(project *movedlist.Project, getenv func(string) string) ([]engine.Container, error) {
+	address := engine.DefaultAddress
 	if project != nil {
-		engine = project.Engine
+		address = project.Engine
 	}
 
-	program, err := moved.Program("docker", getenv)
-	socket, _ := strings.CutPrefix(engine, "unix://")
-	if err != nil || (isMissing(socket) && isMissing("/var/lib/docker")) {
+	_, err := engine.Program("docker", getenv)
+	if err != nil || (isMissing(strings.TrimPrefix(address, "unix://")) && engine.DataDirectory(getenv) == "") {
 		return nil, nil
 	}
-
-	ids, err := outputOf(h.command(program, "--host", engine, "ps", "--all", "--quiet"))
-	if err != nil || len(ids) == 0 {
-		return nil, err
-	}
-
-	text, err := outputOf(h.command(program, append([]string{"--host", engine, "container", "inspect"}, strings.Fields(string(ids))...)...))
-	if err != nil {
-		return nil, err
-	}
-	err = json.Unmarshal(text, &all)
-	return all, err
+	return engine.New(address, getenv, h.app.AsRoot()).Containers(h.ctx)
 }

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/cli/asroot"
 	"colloid.net/cli/client"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
@@ -79,11 +80,8 @@ func (h *host) writeList(list livedir.List) error {
 	return nil
 }
 
-// systemPath is the PATH of root's half, which sudo starts without an environment.
-const systemPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin"
-
 func (h *host) command(name string, arguments ...string) *exec.Cmd {
-	return exec.CommandContext(h.ctx, "/usr/bin/env", append([]string{"PATH=" + systemPath, name}, arguments...)...)
+	return exec.CommandContext(h.ctx, "/usr/bin/env", append([]string{"PATH=" + asroot.SystemPath, name}, arguments...)...)
 }
 
 func (h *host) run(name string, arguments ...string) error {

@@ -78,6 +78,7 @@ func (st *Step) inherit(stored Stored) {
 	}
 
 	spec.Inherit(old)
+	spec.Accept(old.Accepted...)
 	if st.Recreates {
 		spec.Recreation++
 	}

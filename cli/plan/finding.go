@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"colloid.net/cli/accept"
 	"colloid.net/internal/workload"
 )
 
@@ -83,6 +84,8 @@ type Finding struct {
 	Text string
 	// Remedy has the further lines of the message, and may be empty.
 	Remedy string
+	// Accept lifts a refusal, unless it is empty.
+	Accept accept.Name
 	// IsRepeated marks a note about a part of a definition that has been deployed before.
 	IsRepeated bool
 	// IsOverridden marks a note that would be a refusal without Goal.Force.
@@ -93,7 +96,12 @@ type Finding struct {
 const detail = "\n  "
 
 // String returns the whole message.
-func (f Finding) String() string { return strings.TrimSuffix(f.Text+detail+f.Remedy, detail) }
+func (f Finding) String() string { return f.Refusal().String() }
+
+// Refusal returns the message apart from the name that lifts it.
+func (f Finding) Refusal() accept.Refusal {
+	return accept.Refusal{Message: strings.TrimSuffix(f.Text+detail+f.Remedy, detail), Name: f.Accept}
+}
 
 // Note is a remark about a definition.
 type Note struct {

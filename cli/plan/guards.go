@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/cli/accept"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -21,6 +22,9 @@ type guard struct {
 	check func(*judge, *Step) []string
 	// part is the subject of a note, or nil.
 	part Part
+
+	// accept lifts a refusal, unless it is empty.
+	accept accept.Name
 
 	yieldsToForce bool
 	// sparesRestores is set if the trouble cannot arise when the data returns too, or must not keep it from returning. A restore
@@ -124,7 +128,7 @@ func (j *judge) run(g guard) {
 	for _, st := range j.Steps {
 		// A conflict invites --force, so the operator must see all that this would override.
 		isMoot := st.awaitsForce && g.level != LevelRefuse
-		if isMoot || !g.concerns(st) {
+		if isMoot || j.isAccepted(st, g.accept) || !g.concerns(st) {
 			continue
 		}
 
@@ -133,7 +137,9 @@ func (j *judge) run(g guard) {
 				j.override(g.code, st.Key, message)
 				continue
 			}
-			j.report(Finding{Code: g.code, Level: g.level, Key: st.Key, Text: message, IsRepeated: g.part != nil && st.keeps(g.part)})
+
+			isRepeated := g.part != nil && st.keeps(g.part)
+			j.report(Finding{Code: g.code, Level: g.level, Key: st.Key, Text: message, Accept: g.accept, IsRepeated: isRepeated})
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/cli/accept"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 )
@@ -165,6 +166,11 @@ func (p *planner) report(f Finding) {
 
 func (p *planner) refuse(code Code, key, format string, arguments ...any) {
 	p.report(Finding{Code: code, Level: LevelRefuse, Key: key, Text: fmt.Sprintf(format, arguments...)})
+}
+
+// isAccepted reports whether this command, or an earlier one for the same service, has lifted a refusal.
+func (p *planner) isAccepted(st *Step, name accept.Name) bool {
+	return p.goal.Accepted.Has(name) || slices.Contains(st.Spec.Accepted, string(name))
 }
 
 // override reports a refusal that Goal.Force lifts, without its remedy.

@@ -334,3 +334,10 @@ func TestTheSourceDecidesWhetherAVolumeIsAFile(t *testing.T) {
 		}
 	}
 }
+
+func TestALaterDeployKeepsWhatWasAccepted(t *testing.T) {
+	p := Make(viewOf(t, "spread web {\naccepted no-updates\n}"), goalOf(t, "spread web {\n}"))
+	if st := p.Steps[0]; st.Result != Unchanged || len(st.Spec.Accepted) != 1 {
+		t.Errorf("web is %s, and has accepted %q", st.Result, st.Spec.Accepted)
+	}
+}

@@ -9,8 +9,8 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/moved"
 )
 
 // resolveLocalhost replaces localhost among some destinations with this machine's address, which the other hosts and operators
@@ -76,7 +76,7 @@ func (c *change) warnOfLocalKeys() {
 
 // noteMovedProjects says which parts of a moved project get no copy on the other hosts.
 func (c *change) noteMovedProjects() {
-	list, _ := moved.Read(c.app.Variable) // `colloid moved` reports a failure
+	list, _ := movedlist.Read(c.app.Variable) // `colloid moved` reports a failure
 	if len(list) == 0 || len(c.file.Hosts) == 1 || !slices.ContainsFunc(c.target.Cells, c.target.IsLocal) {
 		return
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/asroot"
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
@@ -154,7 +155,7 @@ func (m *machine) run(ctx context.Context, input io.Reader, script string, argum
 	case m.wrapper != nil:
 		words = slices.Concat(m.wrapper, words)
 	case m.facts["uid"] != "0":
-		words = append([]string{"sudo", "-n"}, words...)
+		words = asroot.OverSSH(words...)
 	}
 
 	text, err := m.execute(ctx, input, words...)

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/cli/asroot"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
@@ -214,14 +215,14 @@ func (f *Fill) openHere(state string) (*filetree.Data, error) {
 
 // runOn runs `colloid volumes fill` on a remote host, and passes it each line that is meant for this CLI.
 func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, each func(line string) error) error {
-	const asRoot = `[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@"`
 	if slices.Contains(f.Import.Allowed, f.Directory) {
 		flags = append(flags, "--allow-path="+f.Directory)
 	}
 
 	group := cmp.Or(f.Group, "unplanned") // a look at the path comes before the plan, and needs no group
 	destination, _ := host.Destination()
-	process, err := host.App.Reach(destination).Start(append([]string{"sh", "-c", asRoot, "sh", "colloid", "volumes", "fill", group, f.Volume, f.Directory}, flags...)...)
+	words := append([]string{"colloid", "volumes", "fill", group, f.Volume, f.Directory}, flags...)
+	process, err := host.App.Reach(destination).Start(asroot.OverSSH(words...)...)
 	if err != nil {
 		return err
 	}

@@ -7,8 +7,8 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/moved"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -89,7 +89,7 @@ func (c ContainerState) IsUp() bool {
 }
 
 // ContainerStates returns the states of the listed containers. It leaves out those that do not exist, as after `colloid down`.
-func ContainerStates(s *client.Session, list moved.List) (all []ContainerState, err error) {
+func ContainerStates(s *client.Session, list movedlist.List) (all []ContainerState, err error) {
 	status, err := s.Status()
 	if err != nil {
 		return nil, err
@@ -121,7 +121,7 @@ func ContainerStates(s *client.Session, list moved.List) (all []ContainerState, 
 }
 
 // is reports whether a row stands for a listed container. spec is that of the row's workload, or nil.
-func (r instanceRow) is(project moved.Project, c moved.Container, spec *workload.Spec) bool {
+func (r instanceRow) is(project movedlist.Project, c movedlist.Container, spec *workload.Spec) bool {
 	if spec == nil || spec.WrittenProject() != project.Name {
 		return false
 	}
@@ -135,7 +135,7 @@ func (r instanceRow) is(project moved.Project, c moved.Container, spec *workload
 
 // withDockerNames calls the listed containers by their names, which the command docker accepts.
 func withDockerNames(a *client.App, rows []instanceRow, specs map[string]*workload.Spec) []instanceRow {
-	list, _ := moved.Read(a.Variable) // the command has come here through that list
+	list, _ := movedlist.Read(a.Variable) // the command has come here through that list
 	for _, project := range list {
 		for _, c := range project.Containers {
 			for i, r := range rows {

@@ -8,9 +8,9 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/docker/hostsetup"
+	"colloid.net/cli/docker/move"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/move"
-	"colloid.net/cli/movedcmd"
 )
 
 // moveFlags are the flags with which a script answers the questions of a move from Docker.
@@ -71,7 +71,7 @@ func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedPr
 
 	hasMoved := m == nil || m.IsReleased()
 	if hasMoved && f.move.link && !f.DryRun {
-		return m, movedcmd.Link(ctx, a)
+		return m, hostsetup.Link(ctx, a)
 	}
 	return m, nil
 }

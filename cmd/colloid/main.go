@@ -15,8 +15,8 @@ import (
 
 	"colloid.net/cli"
 	"colloid.net/cli/client"
-	"colloid.net/cli/dockercmd"
-	"colloid.net/cli/moved"
+	"colloid.net/cli/docker/link"
+	"colloid.net/cli/docker/movedlist"
 )
 
 func main() {
@@ -34,12 +34,12 @@ func run(ctx context.Context) int {
 	}
 
 	program := filepath.Base(os.Args[0])
-	if !slices.Contains(moved.Names, program) {
+	if !slices.Contains(movedlist.Names, program) {
 		return cli.Main(ctx, takeArguments(), environment)
 	}
 
 	replace := func(path string, arguments []string) error { return syscall.Exec(path, arguments, os.Environ()) }
-	return dockercmd.Main(ctx, program, os.Args[1:], environment, dockercmd.Programs{Colloid: cli.Main, Exec: replace})
+	return link.Main(ctx, program, os.Args[1:], environment, link.Programs{Colloid: cli.Main, Exec: replace})
 }
 
 // setHome gives a process without HOME, such as a systemd service, that of its account. The operator's key is there.

@@ -302,6 +302,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
 		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")
 		s.ProjectSpelling = "shop_"
+		s.Accepted = []string{"no-updates"}
 		s.Recreation, s.FilesOf = 1, "stateful.db"
 		s.TimeZone, s.TimeoutSeconds = "UTC", 1
 		s.Replication = ReplicationSync

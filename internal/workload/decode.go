@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"strings"
 )
 
 // Errors returned by Decode.
@@ -168,6 +169,8 @@ func (s *Spec) decodeExtension(kind byte, r *reader) {
 		s.PidsMax, s.DiskMiB = r.uint32(), r.uint32()
 	case tlvPriority:
 		s.Priority = int8(r.byte())
+	case tlvAccepted:
+		s.Accepted = strings.Fields(r.remainder())
 	case tlvCPU:
 		s.CPUMillicores = r.uint32()
 	case tlvCommand:

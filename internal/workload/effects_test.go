@@ -61,6 +61,7 @@ func TestEveryKeyHasAnObservedEffect(t *testing.T) {
 	}
 
 	covered := map[string]bool{"extension": true} // opaque data of newer versions, which has no effect by definition
+	covered["accepted"] = true                    // only the planner reads it
 
 	for test, names := range effects {
 		if !bytes.Contains(sources, []byte("\nfunc "+test+"(")) {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"strings"
 )
 
 // Encode validates s and returns its canonical encoding, of at most SpecSizeMax bytes. The layout, with sizes in bytes
@@ -157,6 +158,7 @@ func (w *tlvWriter) informative(s *Spec) {
 	w.putIf(s.User != "", tlvUser, []byte(s.User)...)
 	w.putIf(s.PidsMax != 0 || s.DiskMiB != 0, tlvLimits, u32(u32(nil, s.PidsMax), s.DiskMiB)...)
 	w.putIf(s.Priority != 0, tlvPriority, byte(s.Priority))
+	w.putIf(len(s.Accepted) > 0, tlvAccepted, []byte(strings.Join(s.Accepted, " "))...)
 }
 
 // critical writes the records that a reader must understand to run the workload correctly.

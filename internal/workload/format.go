@@ -73,6 +73,7 @@ func (s *Spec) lines() []line {
 		w.put("depends_on", d.Words()...)
 	}
 
+	w.putIf(len(s.Accepted) > 0, "accepted", s.Accepted...)
 	w.putIf(len(s.Avoid) > 0, "avoid", s.Avoid...)
 	s.networkLines(&w)
 	w.putIf(s.CPUMillicores != 0, "cpu", formatCPU(s.CPUMillicores))

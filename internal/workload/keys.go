@@ -97,6 +97,7 @@ func init() {
 		"schedule":           {"CRON", 1, 5, false, readSchedule},
 		"time_zone":          {"Europe/Berlin", 1, 1, false, readTimeZone},
 		"timeout":            {"1h", 1, 1, false, readTimeout},
+		"accepted":           {"NAME...", 1, many, false, readAccepted},
 		"avoid":              {"NAME...", 1, many, false, readAvoid},
 		"depends_on":         {dependsOnUsage, 1, 3, true, readDependsOn},
 	}

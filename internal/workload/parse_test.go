@@ -166,7 +166,7 @@ func TestKeys(t *testing.T) {
 func TestParseErrorMessages(t *testing.T) {
 	for _, test := range []struct{ source, want string }{
 		{"spread x {\n  image a\n  imgae b\n}", "f:3:3: unknown key imgae, expected image"},
-		{"spread x {\n  image a\n  zzz\n}", "f:3:3: unknown key zzz, expected one of alias, arch, "},
+		{"spread x {\n  image a\n  zzz\n}", "f:3:3: unknown key zzz, expected one of accepted, alias, arch, "},
 		{"spread x {\n image a\n replicas 1\n replicas 2\n}",
 			"f:4:2: replicas is given twice (first on line 3); remove one"},
 		{"spread x { image a; replicas }", "f:1:30: replicas lacks an argument, expected replicas NUMBER"},

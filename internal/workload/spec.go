@@ -218,6 +218,9 @@ type Spec struct {
 	Project        string   // groups workloads in the CLI; the name of a Compose project
 	// ProjectSpelling is the name of a Compose project as it was written, such as my_app, if Project differs from that.
 	ProjectSpelling string
+	// Accepted has the names of the refusals about this definition that an operator has lifted, sorted. Only the CLI reads them.
+	// They count for InstanceDigest, because an older host cannot leave them out.
+	Accepted []string
 
 	// DockerCompatible selects Docker's behaviour where Colloid's own differs: the container keeps its files (see
 	// KeepsFiles), has Docker's names and resolver address, is not restarted for being unhealthy, and reserves only what

@@ -88,6 +88,7 @@ func (s *Spec) check() problems {
 	s.checkRestore(&l)
 	s.checkDockerCompatible(&l)
 	s.checkReservation(&l)
+	s.checkAccepted(&l)
 	s.checkUnknown(&l)
 	if len(l) == 0 {
 		if size := EncodedSize(s); size > SpecSizeMax {

@@ -11,7 +11,7 @@ var workloadWriters = map[string][]string{
 	"NewWorkloadWriter": {"cli/deploy"},
 	"DeleteStray":       {"cli/deploy"},
 	"Atomically":        {"cli/deploy"},
-	"WriteRestoreStep":  {"cli/restore/cluster.go", "cli/move"},
+	"WriteRestoreStep":  {"cli/restore/cluster.go", "cli/docker/move"},
 
 	// The relay passes requests on.
 	"CodeSet":         {"cli/client/write.go", "cli/client/relay"},

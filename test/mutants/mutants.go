@@ -26,19 +26,19 @@ var mutants = []mutant{
 	// A move from Docker loses data, or takes another project's.
 	{
 		name:  "move-reads-any-volume",
-		file:  "cli/move/sources.go",
+		file:  "cli/docker/move/sources.go",
 		edits: []edit{{"hasLabel || isInProject", "hasLabel || isInProject || from.volume != \"\""}},
-		suite: suite{"cli/move", "TestRefusals"},
+		suite: suite{"cli/docker/move", "TestRefusals"},
 	},
 	{
 		name:  "move-ignores-a-container-that-has-come-and-gone",
-		file:  "cli/move/move.go",
+		file:  "cli/docker/move/move.go",
 		edits: []edit{{"len(names) > 0 {\n\t\treturn startedError", "len(names) > 1 {\n\t\treturn startedError"}},
 		suite: suite{"cli/workloads/commandtest", "TestFailedMoveRestartsDockerAndKeepsItsHold"},
 	},
 	{
 		name:  "move-copies-again-after-a-partial-release",
-		file:  "cli/move/find.go",
+		file:  "cli/docker/move/find.go",
 		edits: []edit{{"return p.any(isRunnable)", "return false"}},
 		suite: suite{"cli/workloads/commandtest", "TestMoveNeverTurnsBackAfterItsFirstRelease"},
 	},

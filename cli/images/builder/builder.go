@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/cli/moved"
+	"colloid.net/cli/docker/engine"
 )
 
 // Builder is the name of a command that builds and stores images.
@@ -61,7 +61,7 @@ func FirstWorking(ctx context.Context, candidates []Builder) (Builder, error) {
 // program returns the builder's path. The command docker may be a link to the CLI itself.
 func (b Builder) program() (string, error) {
 	if b == "docker" {
-		return moved.Program(string(b), os.Getenv)
+		return engine.Program(string(b), os.Getenv)
 	}
 	return exec.LookPath(string(b))
 }

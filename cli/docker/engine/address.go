@@ -1,0 +1,91 @@
+package engine
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// DefaultAddress is the address of Docker's default context.
+const DefaultAddress = "unix:///var/run/docker.sock"
+
+// Address returns the address to which docker would send a command without flags.
+func Address(getenv func(string) string) string { return Flags{}.Address(getenv) }
+
+// Flags are the flags with which docker selects an engine.
+type Flags struct {
+	Host, Context, Config string
+}
+
+// Address returns the address that the flags, the environment and Docker's current context select. For a context that does not
+// exist, it returns a text that is no engine's address.
+func (f Flags) Address(getenv func(string) string) string {
+	if host := cmp.Or(f.Host, getenv("DOCKER_HOST")); host != "" && f.Context == "" {
+		return host
+	}
+
+	directory := cmp.Or(f.Config, getenv("DOCKER_CONFIG"), filepath.Join(getenv("HOME"), ".docker"))
+	var config struct{ CurrentContext string }
+	readJSON(filepath.Join(directory, "config.json"), &config)
+
+	context := cmp.Or(f.Context, getenv("DOCKER_CONTEXT"), config.CurrentContext, "default")
+	if context == "default" {
+		return cmp.Or(getenv("DOCKER_HOST"), DefaultAddress)
+	}
+
+	var meta struct {
+		Endpoints map[string]struct{ Host string }
+	}
+	readJSON(filepath.Join(directory, "contexts", "meta", fmt.Sprintf("%x", sha256.Sum256([]byte(context))), "meta.json"), &meta)
+	return cmp.Or(meta.Endpoints["docker"].Host, "context "+context)
+}
+
+// readJSON leaves document unchanged if the file is missing or invalid. Docker then goes on with its defaults too.
+func readJSON(path string, document any) {
+	if text, err := os.ReadFile(path); err == nil {
+		_ = json.Unmarshal(text, document)
+	}
+}
+
+// Canonical returns one spelling for the addresses of a socket, such as those in /run and /var/run. The socket need not exist.
+func Canonical(address string) string {
+	path, isSocket := strings.CutPrefix(cmp.Or(address, DefaultAddress), "unix://")
+	if !isSocket {
+		return address
+	}
+
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	if directory, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil {
+		return filepath.Join(directory, filepath.Base(path))
+	}
+	return path
+}
+
+// DataDirectory returns a directory in which a Docker engine keeps its data on this host, or "".
+func DataDirectory(getenv func(string) string) string {
+	var settings struct {
+		DataRoot string `json:"data-root"`
+	}
+	if text, err := os.ReadFile("/etc/docker/daemon.json"); err == nil {
+		_ = json.Unmarshal(text, &settings) // Docker does not start with such a file
+	}
+
+	candidates := []string{settings.DataRoot, "/var/lib/docker", "/var/snap/docker/common/var-lib-docker"}
+	if home := getenv("HOME"); home != "" {
+		candidates = append(candidates, filepath.Join(home, ".local/share/docker"))
+	}
+	for _, directory := range candidates {
+		if _, err := os.Stat(directory); err == nil || errors.Is(err, fs.ErrPermission) {
+			return directory
+		}
+	}
+	return ""
+}

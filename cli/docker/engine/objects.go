@@ -1,0 +1,138 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// Labels of Docker's objects.
+const (
+	LabelProject   = "com.docker.compose.project"
+	LabelService   = "com.docker.compose.service"
+	LabelNumber    = "com.docker.compose.container-number"
+	LabelOneOff    = "com.docker.compose.oneoff"
+	LabelDirectory = "com.docker.compose.project.working_dir"
+	LabelFiles     = "com.docker.compose.project.config_files"     // separated by commas
+	LabelEnvFiles  = "com.docker.compose.project.environment_file" // likewise
+
+	// LabelPlaceholder has the name of the moved project for which a container keeps a name.
+	LabelPlaceholder = "net.colloid.moved"
+)
+
+// Container is a part of the output of `docker container inspect`.
+type Container struct {
+	ID     string
+	Name   string // without Docker's leading slash
+	Image  string // the ID
+	Config struct {
+		Image  string // the name
+		Labels map[string]string
+		Env    []string
+		Cmd    []string
+	}
+	State struct {
+		Running    bool // also while it is paused or about to be restarted
+		Restarting bool
+		Health     struct{ Status string }
+		Pid        int
+		StartedAt  string
+	}
+	HostConfig struct {
+		RestartPolicy RestartPolicy
+		NetworkMode   string
+		PortBindings  map[string][]struct{ HostIP, HostPort string } // by PORT/PROTOCOL
+		CapAdd        []string
+		Devices       []struct{ PathOnHost string }
+		Sysctls       map[string]string
+	}
+	Mounts          []Mount
+	NetworkSettings struct {
+		Networks map[string]struct{ IPAddress, GlobalIPv6Address string }
+	}
+
+	IsDamaged bool // Docker cannot describe it, so only its ID, its name, its project and whether it runs are known
+}
+
+// Service returns the name of the container's Compose service, or "".
+func (c Container) Service() string { return c.Config.Labels[LabelService] }
+
+// IsOneOff reports whether `docker compose run` has made the container.
+func (c Container) IsOneOff() bool { return strings.EqualFold(c.Config.Labels[LabelOneOff], "true") }
+
+// RestartPolicy says when Docker starts a container again.
+type RestartPolicy struct {
+	Name              string
+	MaximumRetryCount int
+}
+
+// Restarts reports whether Docker may start the container by itself.
+func (p RestartPolicy) Restarts() bool { return p.Name != "" && p.Name != "no" }
+
+// String returns the value of Docker's --restart.
+func (p RestartPolicy) String() string {
+	if p.MaximumRetryCount > 0 {
+		return fmt.Sprint(p.Name, ":", p.MaximumRetryCount)
+	}
+	return cmp.Or(p.Name, "no")
+}
+
+// Mount is a volume, a bind mount or a tmpfs of a container.
+type Mount struct {
+	Type        string
+	Name        string // of a volume
+	Source      string
+	Destination string
+	Propagation string
+	RW          bool
+}
+
+// Volume is a part of the output of `docker volume inspect`.
+type Volume struct {
+	Name, Driver, Mountpoint string
+	Labels, Options          map[string]string
+}
+
+// Path returns the directory that has the volume's files while no container runs, or "" if there is none.
+func (v Volume) Path() string {
+	options := strings.Split(v.Options["o"], ",")
+	switch {
+	case v.Driver != "local":
+		return ""
+	case v.Options["device"] == "":
+		return v.Mountpoint
+	case slices.Contains(options, "bind") || slices.Contains(options, "rbind"):
+		return filepath.Clean(v.Options["device"])
+	}
+	return ""
+}
+
+// Image is a part of the output of `docker image inspect`.
+type Image struct {
+	ID, Architecture string
+	Config           struct {
+		Labels  map[string]string
+		Volumes map[string]struct{}
+		Env     []string
+		Cmd     []string
+	}
+}
+
+// Inventory is all that Docker has, also for other projects.
+type Inventory struct {
+	Containers []Container
+	Volumes    map[string]Volume // by name
+}
+
+// Info is a part of the output of `docker info`.
+type Info struct {
+	DockerRootDir   string
+	SecurityOptions []string
+}
+
+// RemapsUsers reports whether the files of volumes have other owners than their containers see.
+func (i Info) RemapsUsers() bool {
+	return slices.Contains(i.SecurityOptions, "name=rootless") || slices.Contains(i.SecurityOptions, "name=userns")
+}

@@ -1,0 +1,250 @@
+// Package hostsetup has `colloid moved`, and the steps of a move from Docker that need root on this host.
+package hostsetup
+
+import (
+	"context"
+	"encoding/json"
+	"regexp"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/asroot"
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/paths"
+	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
+	"colloid.net/cli/output"
+	"colloid.net/internal/livedir"
+)
+
+var onHost = client.Properties{Scope: client.ScopeHost}.Annotations()
+
+// Command returns `colloid moved`.
+func Command(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "moved",
+		Short: "Manage the docker command for projects that have moved from Docker",
+		Long: `When "colloid up" moves a project from Docker, it adds the project to a list on that host. The names of the project's
+containers then work in Colloid's commands. Once docker is linked to Colloid, they also work in your scripts.`,
+		Example: "  colloid moved\n  colloid moved link",
+	}
+
+	command.AddCommand(listCommand(a), removeCommand(a), linkCommand(a), unlinkCommand(a), listInputCommand(a))
+	return command
+}
+
+func listCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:         "ls",
+		Short:       "List the projects that have moved from this host's Docker",
+		Example:     "  colloid moved ls",
+		Args:        cobra.NoArgs,
+		Annotations: onHost,
+		RunE: func(*cobra.Command, []string) error {
+			list, err := movedlist.Read(a.Variable)
+			if err != nil {
+				return exit.Errorf(exit.Failed, "%w", err)
+			}
+			if format == client.FormatJSON {
+				return a.PrintJSON(list)
+			}
+
+			t := output.NewTable(a.Output, "PROJECT", "DIRECTORY", "CONTAINERS")
+			for _, p := range list {
+				var names []string
+				for _, c := range p.Containers {
+					names = append(names, c.Name)
+				}
+				t.Row(p.Name, p.Directory, strings.Join(names, ", "))
+			}
+			return t.Flush()
+		},
+	}
+
+	format.Register(command, []movedlist.Project{})
+	return command
+}
+
+func removeCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm PROJECT",
+		Short: "Give a project's names back to Docker",
+		Long: `Takes the project off the list, so that docker commands for it go to Docker again. The command stops nothing, and copies
+no data: Docker's volumes are as old as the move. It needs root or sudo.`,
+		Example:     "  colloid moved rm shop",
+		Args:        cobra.ExactArgs(1),
+		Annotations: onHost,
+		RunE: func(command *cobra.Command, arguments []string) error {
+			list, err := movedlist.Read(a.Variable)
+			if err != nil {
+				return exit.Errorf(exit.Failed, "%w", err)
+			}
+			if list.Project(arguments[0]) == nil {
+				return exit.Errorf(exit.Failed, "project %s is not on the list\n  List the projects with `colloid moved`.", arguments[0])
+			}
+
+			if err := refuseLive(list.Project(arguments[0])); err != nil {
+				return err
+			}
+			if err := Remove(command.Context(), a, arguments[0]); err != nil {
+				return err
+			}
+			warnOfAnonymous(a, list.Project(arguments[0]))
+			a.Result.Add(client.KindProject, arguments[0], "unlisted")
+			return nil
+		},
+	}
+}
+
+// anonymousName matches the names that Docker makes up for volumes.
+var anonymousName = regexp.MustCompile(`^[0-9a-f]{64}$`)
+
+// warnOfAnonymous names the volumes that Docker Compose finds only through a container. The move has removed the containers.
+func warnOfAnonymous(a *client.App, p *movedlist.Project) {
+	for _, name := range p.Volumes {
+		if anonymousName.MatchString(name) {
+			a.Talk("warning: a new container of Docker gets an EMPTY volume in place of the anonymous volume %s\n"+
+				"  Before you start the project, give the Compose file an external volume with that name, and mount it in the anonymous one's place.", name)
+		}
+	}
+}
+
+// refuseLive keeps Docker from getting a project whose directories are still Colloid's volumes.
+func refuseLive(p *movedlist.Project) error {
+	directories, err := livedir.Read(livedir.ListPath(paths.SystemConfigDirectory))
+	if err != nil {
+		return exit.Errorf(exit.Failed, "%w", err)
+	}
+
+	if d := directories.Overlapping(filetree.ResolveNew(p.Directory)); d != nil {
+		return exit.Errorf(exit.Failed, "%s is a live directory, on which Docker must not start %s\n"+
+			"  Stop the project, and run `colloid volumes detach` in its directory first.", d.Path, p.Name)
+	}
+	return nil
+}
+
+func linkCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "link",
+		Short: "Send docker commands for moved projects to Colloid",
+		Long: `Links docker, and an installed docker-compose, to Colloid. Commands for the projects and containers of "colloid moved" then
+go to this host's cluster, and all others go to Docker.
+
+With dpkg, the links are in /usr/bin, and Docker's own program becomes docker.distrib. Elsewhere, the links are in
+/usr/local/bin. The command needs root or sudo.`,
+		Example:     "  colloid moved link",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Scope: client.ScopeHost, Effect: linksAre("created")}.Annotations(),
+		RunE: func(command *cobra.Command, _ []string) error {
+			if err := Link(command.Context(), a); err != nil {
+				return err
+			}
+
+			a.TalkGrouped(movedlist.PlanLinks(a.Variable).Warnings())
+			return nil
+		},
+	}
+}
+
+func linksAre(result string) *client.Object {
+	return &client.Object{Kind: client.KindSetting, Name: "docker-links", Result: result}
+}
+
+func unlinkCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "unlink",
+		Short:       "Send all docker commands to Docker again",
+		Long:        `Undoes "colloid moved link", as removing Colloid's package does. The command needs root or sudo.`,
+		Example:     "  colloid moved unlink",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Scope: client.ScopeHost, Effect: linksAre("deleted")}.Annotations(),
+		RunE: func(command *cobra.Command, _ []string) error {
+			if !a.Root {
+				_, err := AsRoot(command.Context(), a, nil, "moved", "unlink")
+				return err
+			}
+
+			removed, err := movedlist.PlanLinks(a.Variable).Remove()
+			for _, path := range removed {
+				a.Talk("%s no longer runs Colloid", path)
+			}
+			return exit.Wrap("restore Docker's programs", err)
+		},
+	}
+}
+
+// listInputCommand returns the command through which Add reaches root.
+func listInputCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "add",
+		Hidden:      true,
+		Args:        cobra.NoArgs,
+		Annotations: onHost,
+		RunE: func(*cobra.Command, []string) error {
+			var p movedlist.Project
+			if err := json.NewDecoder(a.Input).Decode(&p); err != nil {
+				return exit.Errorf(exit.Usage, "read a project from standard input: %w", err)
+			}
+			return exit.Wrap("list the project", movedlist.Add(a.Variable, p))
+		},
+	}
+}
+
+// writesList reports whether this process needs no sudo for the list.
+func writesList(a *client.App) bool { return a.Root || !hasSystemCell(a) }
+
+// CheckRoot fails unless Add and Remove can become root.
+func CheckRoot(ctx context.Context, a *client.App) error {
+	if writesList(a) {
+		return nil
+	}
+
+	_, err := AsRoot(ctx, a, nil, "moved", "ls")
+	return err
+}
+
+// Add puts a project on this host's list, in place of any other with its name.
+func Add(ctx context.Context, a *client.App, p movedlist.Project) error {
+	p.Allowed = a.AllowedPaths()
+	if writesList(a) {
+		return exit.Wrap("list the project", movedlist.Add(a.Variable, p))
+	}
+
+	text, _ := json.Marshal(p) // it has only strings and numbers
+	_, err := AsRoot(ctx, a, text, "moved", "add")
+	return err
+}
+
+// Remove takes a project off this host's list, if it is there.
+func Remove(ctx context.Context, a *client.App, name string) error {
+	if list, err := movedlist.Read(a.Variable); err == nil && list.Project(name) == nil {
+		return nil
+	}
+	if writesList(a) {
+		return exit.Wrap("unlist the project", movedlist.Remove(a.Variable, name))
+	}
+
+	_, err := AsRoot(ctx, a, nil, "moved", "rm", "--", name)
+	return err
+}
+
+// Link installs the links of [movedlist.PlanLinks].
+func Link(ctx context.Context, a *client.App) error {
+	if !a.Root {
+		_, err := AsRoot(ctx, a, nil, "moved", "link")
+		return err
+	}
+	return exit.Wrap("link docker to Colloid", movedlist.PlanLinks(a.Variable).Install(asroot.InstalledCLI()))
+}
+
+// AsRoot runs the installed CLI as root, and returns its output.
+func AsRoot(ctx context.Context, a *client.App, input []byte, arguments ...string) ([]byte, error) {
+	output, err := a.AsRoot().CLI(ctx, input, arguments...)
+	return output, exit.Wrap(actingAsRoot, err)
+}
+
+// actingAsRoot is the operation in the errors of the steps that need root.
+const actingAsRoot = "act as root on this host"
