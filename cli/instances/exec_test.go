@@ -23,7 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Input is limited to a small initial window, then to the host's window. It is unlimited if the host advertises none.
+// Input is limited to a small initial window, then to the host's window.
 func TestInputRespectsHostWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newInputWindow()
@@ -36,7 +36,7 @@ func TestInputRespectsHostWindow(t *testing.T) {
 		select {
 		case n := <-taken:
 			t.Fatalf("%d bytes more", n)
-		case <-time.After(50 * time.Millisecond):
+		case <-time.After(time.Minute):
 		}
 
 		a.raise(attach.InputFirst + 300)
@@ -48,18 +48,12 @@ func TestInputRespectsHostWindow(t *testing.T) {
 		select {
 		case n := <-taken:
 			t.Fatalf("%d bytes beyond the limit", n)
-		case <-time.After(inputWindowTimeout + 200*time.Millisecond): // the timeout applies only to hosts that never advertise a window
+		case <-time.After(time.Minute):
 		}
 
 		a.raise(1 << 20)
 		if n := <-taken; n != 5000 {
 			t.Fatalf("%d bytes", n)
-		}
-
-		a = newInputWindow()
-		a.take(attach.InputFirst)
-		if n := a.take(5000); n != 5000 {
-			t.Fatalf("sent %d bytes to a host that advertises no window", n)
 		}
 	})
 }
