@@ -19,7 +19,8 @@ type moveFlags struct {
 	link    bool
 }
 
-func (f *moveFlags) register(command *cobra.Command) {
+func (f *moveFlags) register(a *client.App, command *cobra.Command) {
+	a.RegisterAccept(command, move.AcceptNames...)
 	command.Flags().StringVar(&f.project, "from-docker", "", "move the `PROJECT` with this name from this host's Docker, without a question")
 	command.Flags().BoolVar(&f.link, "link-docker", false, "with --from-docker, send docker commands for moved projects to Colloid")
 	for _, other := range []string{"start-empty", "await-import", "import-from", "data-from", "no-start"} {
@@ -100,13 +101,13 @@ func (f *upFlags) runMove(ctx context.Context, a *client.App, m *move.Move, proj
 	}
 
 	if err := f.build.buildNeeded(ctx, a, project, all); err != nil {
-		return err
+		return m.WithRefusals(err)
 	}
 
 	return a.With(func(s *client.Session) error {
 		goal, _, err := f.files.complete(ctx, s, all)
 		if err != nil {
-			return err
+			return m.WithRefusals(err)
 		}
 
 		goal.Force = f.force

@@ -74,7 +74,7 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 	set.StringToIntVar(&f.files.scale, "scale", nil, "run `SERVICE=NUMBER` containers; may be repeated")
 	set.Uint32Var(&f.waitSeconds, "wait-timeout", 0, "like --timeout, in `SECONDS`")
 	set.Bool("quiet-pull", false, "do not list the layers of a download, which is the default")
-	f.move.register(command)
+	f.move.register(a, command)
 	command.MarkFlagsMutuallyExclusive("build", "no-build")
 	command.MarkFlagsMutuallyExclusive("wait", "no-start")
 	command.MarkFlagsMutuallyExclusive("wait-timeout", "timeout")

@@ -38,7 +38,7 @@ var mutants = []mutant{
 	},
 	{
 		name:  "move-copies-again-after-a-partial-release",
-		file:  "cli/docker/move/find.go",
+		file:  "cli/docker/move/stage.go",
 		edits: []edit{{"return p.any(isRunnable)", "return false"}},
 		suite: suite{"cli/workloads/commandtest", "TestMoveNeverTurnsBackAfterItsFirstRelease"},
 	},

@@ -41,7 +41,7 @@ func TestContainersAreComparedWithTheirServices(t *testing.T) {
 
 			s.checkSettings(c, image)
 			s.checkHealth(c)
-			for _, check := range [][2]string{{strings.Join(s.refusals, ""), test.refusal}, {strings.Join(s.warnings, ""), test.warning}} {
+			for _, check := range [][2]string{{messagesOf(s.refusals), test.refusal}, {strings.Join(s.warnings, ""), test.warning}} {
 				if got, want := check[0], check[1]; !strings.Contains(got, want) || (got == "") != (want == "") || strings.Contains(got, "secret") {
 					t.Errorf("got %q, want %q", got, want)
 				}

@@ -1,6 +1,6 @@
 // Package move takes a Compose project from this host's Docker into the cluster.
 //
-// [Find] asks Docker for the project, and refuses what cannot be moved. [Move.Run] then shows one plan, and takes these steps:
+// [Find] asks Docker for the project. [Move.Run] then shows all refusals or one plan, and takes these steps:
 //
 //  1. Send the images, and write the project held, without ports or routes.
 //  2. Empty the project's volumes, and copy what can be copied while Docker serves.
@@ -10,6 +10,6 @@
 //  6. Replace Docker's containers with placeholders.
 //
 // Until step 5, only Docker's copy of the data counts. Any failure then starts Docker's containers again, and the next attempt
-// begins with step 1. From step 5 on, only the cluster's copy counts, and nothing is copied again. The specs show on which side
-// of that line a project is. docs/design/move.md has the reasons.
+// begins with step 1. From step 5 on, only the cluster's copy counts, and nothing is copied again. The type stage says on which
+// side of that line a project is. docs/design/move.md has the reasons.
 package move

@@ -12,7 +12,6 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
@@ -46,21 +45,19 @@ type Move struct {
 	host   string // the ID of this host's cell
 	survey *survey
 
-	journal    *journal // nil before the first attempt
-	isReleased bool
-	// isUnfinished is set if an attempt has begun, and has released nothing.
-	isUnfinished bool
-	images       map[string]*operator.Resolved // by the key of the workload
-	hostPorts    []uint64                      // of this host's programs to which the containers are connected
-	attempt      plan.Move
-	remarks      []string // for the end of the output
+	stage     stage
+	journal   *journal                      // nil before the first attempt
+	images    map[string]*operator.Resolved // by the key of the workload
+	hostPorts []uint64                      // of this host's programs to which the containers are connected
+	attempt   plan.Move
+	remarks   []string // for the end of the output
 }
 
 // errBusy means that another process has the lock of the project.
 var errBusy = exit.Errorf(exit.Conflict, "another command is moving this project from Docker\n  Wait for that command.")
 
-// Find returns the move that a request needs, or nil if the request is an ordinary deploy. The error has all reasons why
-// neither is possible.
+// Find returns the move that a request needs, or nil if the request is an ordinary deploy. It refuses only a move about
+// which no plan could be made. Run reports all other refusals together.
 func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 	m := &Move{Request: r, app: s.App}
 	name := r.Project.Spelling
@@ -89,21 +86,17 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 	}
 
 	m.journal = loadJournal(s.App, name)
-	m.isReleased = state.isReleased(m.journal)
-	hasOnlyBegun := len(state.specs) == 0 && m.journal != nil && !m.journal.Released
-	m.isUnfinished = !m.isReleased && (state.isHeld() || hasOnlyBegun)
+	m.stage = stageOf(state, m.journal, list.Project(name) != nil)
 	mayAsk := !r.OnlyWarns && state.operator.Role != trust.RoleDeploy
 
 	switch isMover := r.MayMove && mayAsk; {
-	case m.isReleased && isMover:
+	case m.stage == stageReleased && isMover:
 		return m, nil
-	case m.isReleased:
+	case m.stage == stageReleased, m.stage == stageFinished:
 		return nil, nil
-	case m.isUnfinished && (!isMover || r.LeavesDocker):
+	case m.stage == stageHeld && (!isMover || r.LeavesDocker):
 		return nil, exit.Errorf(exit.Failed, "%s", cmdline.BeingHeld(name, true))
-	case m.isUnfinished:
-	case list.Project(name) != nil:
-		return nil, nil
+	case m.stage == stageHeld:
 	case r.LeavesDocker || !state.createsData(r.Workloads):
 		return nil, m.refuseFlag("Colloid already runs " + name + ", which has not come from Docker")
 	case !mayAsk:
@@ -120,7 +113,7 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 	}
 
 	switch {
-	case !m.isUnfinished && !m.isInDocker(state) && !m.hasRunInDocker(ctx, state):
+	case m.stage == stageUnmoved && !m.isInDocker(state) && !m.hasRunInDocker(ctx, state):
 		return nil, m.refuseFlag("Docker has no project " + name + "\n  To start a new project, leave out --from-docker.")
 	case !r.MayMove:
 		return nil, exit.Rejected("Docker has the project " + name + " on this host\n" +
@@ -135,7 +128,7 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 
 // IsReleased reports whether an earlier command has released the project. The caller then calls Resume, deploys as usual, waits
 // until the project is ready, and calls Finish.
-func (m *Move) IsReleased() bool { return m.isReleased }
+func (m *Move) IsReleased() bool { return m.stage == stageReleased }
 
 // refuseFlag returns nil, unless the operator has asked for a move that cannot take place.
 func (m *Move) refuseFlag(reason string) error {
@@ -147,7 +140,7 @@ func (m *Move) refuseFlag(reason string) error {
 
 // withUnfinished reminds the operator that the site may be down, because an earlier attempt has been interrupted.
 func (m *Move) withUnfinished(err error) error {
-	if err == nil || !m.isUnfinished {
+	if err == nil || m.stage != stageHeld {
 		return err
 	}
 
@@ -171,7 +164,7 @@ func (m *Move) explainSilence(cause error, isSystem bool) error {
 	}
 
 	switch {
-	case m.isUnfinished || m.Confirmed != "":
+	case m.stage == stageHeld || m.Confirmed != "":
 		return exit.Errorf(exit.Failed, "cannot ask Docker for %s: %w\n  Start Docker, and repeat the command.", m.Project.Spelling, cause)
 	case directory == "":
 		return nil
@@ -251,7 +244,7 @@ func (m *Move) hasRunInDocker(ctx context.Context, state projectState) bool {
 	return false
 }
 
-// check returns all refusals that need no plan.
+// check gathers the refusals that need no plan.
 func (m *Move) check(ctx context.Context, state projectState) error {
 	info, err := m.docker.Info(ctx)
 	if err != nil {
@@ -261,29 +254,24 @@ func (m *Move) check(ctx context.Context, state projectState) error {
 		return exit.Wrap("look at Docker's data", err)
 	}
 
+	// All further findings would be about the wrong project.
+	if m.survey.isElsewhere {
+		return m.refusal(m.survey.refusals)
+	}
+
 	if err := m.checkContainers(ctx); err != nil {
 		return exit.Wrap("look at Docker's containers", err)
 	}
-
-	refusals := slices.Concat(m.survey.refusals, state.obstacles(m.Project.Spelling, m.Workloads))
 	if info.RemapsUsers() && len(m.survey.sources) > 0 {
-		refusals = append(refusals, "Docker runs rootless or with userns-remap, so the files would arrive with the wrong owners\n"+
+		m.survey.refuse("Docker runs rootless or with userns-remap, so the files would arrive with the wrong owners\n" +
 			"  Deploy with --await-import. Then archive each volume with tar inside a container, and pass that to `colloid volumes import`.")
 	}
-	return m.refusal(refusals)
-}
 
-// refusal returns the error for some refusals, or nil if there are none.
-func (m *Move) refusal(refusals []string) error {
-	if len(refusals) == 0 {
-		return nil
+	// A plan would describe an update of what the cluster has.
+	if obstacles := state.obstacles(m.Project.Spelling, m.Workloads); len(obstacles) > 0 {
+		return m.refusal(append(m.standing(m.survey.refusals), refusalsOf(obstacles...)...))
 	}
-
-	for i, refusal := range refusals {
-		refusals[i] = output.Message(refusal)
-	}
-	last := "cannot move " + m.Project.Spelling + " from Docker, so nothing was changed"
-	return &exit.Error{Code: exit.Usage, Lines: append(output.Group(refusals...), last)}
+	return nil
 }
 
 // projectState is what the cluster has of a project.
@@ -327,21 +315,8 @@ func readState(s *client.Session, project string, keys ...string) (state project
 	return state, err
 }
 
-func isRunnable(spec *workload.Spec) bool { return !spec.IsBeingRestored() }
-
 func (p projectState) any(matches func(*workload.Spec) bool) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(p.specs)), matches)
-}
-
-// isHeld reports whether a move holds any workload.
-func (p projectState) isHeld() bool { return p.any((*workload.Spec).IsBeingMoved) }
-
-// isReleased reports whether a move has let any workload start. Once it holds none, only its journal, which may be nil, shows that.
-func (p projectState) isReleased(j *journal) bool {
-	if p.isHeld() {
-		return p.any(isRunnable)
-	}
-	return j.isReleased() && p.any(func(spec *workload.Spec) bool { return spec.RestoreID >= j.ID })
 }
 
 func (p projectState) mounts(volume string) bool {

@@ -89,6 +89,9 @@ func (m *Move) review(ctx context.Context, s *client.Session, goal plan.Goal, d 
 	if err != nil {
 		return p, err
 	}
+	for _, line := range p.change.Remarks(d.Verbose) {
+		m.app.Talk("%s", line)
+	}
 
 	if d.DryRun {
 		if err := p.change.PrintDryRun(d.Format); err != nil {
@@ -151,7 +154,7 @@ func (m *Move) begin(s *client.Session, p proposal) error {
 	if err != nil {
 		return err
 	}
-	if err := m.refusal(state.obstacles(m.Project.Spelling, m.Workloads)); err != nil {
+	if err := m.refusal(refusalsOf(state.obstacles(m.Project.Spelling, m.Workloads)...)); err != nil {
 		return err
 	}
 
@@ -167,7 +170,7 @@ func (m *Move) begin(s *client.Session, p proposal) error {
 		return err
 	}
 
-	m.journal, m.isUnfinished = j, true
+	m.journal, m.stage = j, stageHeld
 	if err := p.change.StoreEnvironments(); err != nil {
 		return err
 	}
@@ -310,8 +313,8 @@ func (m *Move) stopDocker(ctx context.Context) (time.Time, error) {
 	if err := m.survey.check(); err != nil {
 		return time.Time{}, exit.Wrap("look at Docker's data", err)
 	}
-	if len(m.survey.refusals) > 0 {
-		return time.Time{}, exit.Errorf(exit.Failed, "%s", m.survey.refusals[0])
+	if err := m.lateRefusal(); err != nil {
+		return time.Time{}, err
 	}
 
 	isSame := func(a, b engine.Container) bool { return a.Name == b.Name && a.Image == b.Image }
@@ -354,10 +357,7 @@ func (m *Move) stopDocker(ctx context.Context) (time.Time, error) {
 	if err := m.survey.checkUndeclared(); err != nil {
 		return stoppedAt, exit.Wrap("look at Docker's data", err)
 	}
-	if len(m.survey.refusals) > 0 {
-		return stoppedAt, exit.Errorf(exit.Failed, "%s", m.survey.refusals[0])
-	}
-	return stoppedAt, nil
+	return stoppedAt, m.lateRefusal()
 }
 
 // checkStopped fails if one of the project's containers runs, or has been created or started since the stop.
@@ -404,8 +404,8 @@ func (m *Move) disableDocker(ctx context.Context, stoppedAt time.Time) error {
 	for _, c := range m.survey.others {
 		m.survey.checkUser(c)
 	}
-	if len(m.survey.refusals) > 0 {
-		return exit.Errorf(exit.Failed, "%s", m.survey.refusals[0])
+	if err := m.lateRefusal(); err != nil {
+		return err
 	}
 
 	// A container of `docker compose run --rm` leaves only its events.

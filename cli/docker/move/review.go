@@ -25,11 +25,12 @@ var edgePolicy = []string{"listen http :80", "listen https :443"}
 
 // proposal is the part of a move's plan that follows from the cluster.
 type proposal struct {
-	change    *deploy.Change
-	space     volumes.Space
-	policy    []string // the statements to add to runnerd's policy
-	needsEdge bool
-	links     bool // docker is to be linked to Colloid
+	deployment *deploy.Deployment // has the command's flags
+	change     *deploy.Change
+	space      volumes.Space
+	policy     []string // the statements to add to runnerd's policy
+	needsEdge  bool
+	links      bool // docker is to be linked to Colloid
 }
 
 // attachSources makes the goal fill each volume from its source, through root on this host.
@@ -59,49 +60,6 @@ func (m *Move) attachSources(ctx context.Context, s *client.Session, goal *plan.
 		}
 	}
 	return fills
-}
-
-// propose plans the goal, and returns the remaining refusals. It changes nothing.
-func (m *Move) propose(ctx context.Context, s *client.Session, goal plan.Goal, d *deploy.Deployment) (p proposal, err error) {
-	p.change, err = deploy.Prepare(s, goal)
-	if err != nil {
-		return p, err
-	}
-	for _, line := range p.change.Remarks(d.Verbose) {
-		m.app.Talk("%s", line)
-	}
-
-	var advice []string
-	p.policy, advice = deploy.DividePolicy(ctx, s, p.change.Steps, m.survey.hasPrivilege)
-	for _, port := range m.hostPorts {
-		p.policy = with(p.policy, fmt.Sprint("allow_host_port ", port))
-	}
-
-	filler := m.fillerOf(p.change, d)
-	refusals := filler.CheckImports(ctx, s)
-	if len(refusals) == 0 {
-		p.space, err = filler.MeasureSpace(ctx, s)
-		if err != nil {
-			return p, exit.Wrap("measure Docker's data", err)
-		}
-	}
-	if shortage := p.space.Err(); shortage != nil && !m.Force {
-		refusals = append(refusals, shortage.Error()+"\n  To try the copy anyway, add --force.")
-	}
-
-	for _, line := range advice {
-		refusals = append(refusals, strings.TrimPrefix(line, "warning: "))
-	}
-	if err := hostsetup.CheckRoot(ctx, m.app); err != nil {
-		refusals = append(refusals, err.Error())
-	}
-
-	hasRoutes := slices.ContainsFunc(p.change.Steps, func(st *plan.Step) bool { return len(st.Spec.Ingress) > 0 })
-	p.needsEdge = hasRoutes && !hasEdge(p.change.Status)
-	if p.needsEdge {
-		refusals = append(refusals, m.edgeObstacles()...)
-	}
-	return p, m.refusal(refusals)
 }
 
 // fillerOf returns a filler for all volumes that have data. The held workloads open every group, whatever their own state.

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
@@ -39,12 +40,17 @@ type survey struct {
 	others   []engine.Container
 	damaged  []engine.Container // those that may use the project's data, although Docker cannot describe them
 	sources  map[string]source  // by the name of the volume in the cluster
-	refusals []string
+	refusals []accept.Refusal
 	warnings []string // what stops working
+
+	isElsewhere bool // the containers belong to another directory
 }
 
-func (s *survey) refuse(format string, arguments ...any) {
-	s.refusals = with(s.refusals, fmt.Sprintf(format, arguments...))
+func (s *survey) refuse(format string, arguments ...any) { s.refuseUntil("", format, arguments...) }
+
+// refuseUntil adds a refusal that --accept lifts. The name must be in AcceptNames.
+func (s *survey) refuseUntil(name accept.Name, format string, arguments ...any) {
+	s.refusals = with(s.refusals, accept.Refusal{Message: fmt.Sprintf(format, arguments...), Name: name})
 }
 
 func (s *survey) warn(format string, arguments ...any) {
@@ -60,7 +66,7 @@ func (s *survey) refuseUnlessForced(problem, remedy string) {
 	s.refuse("%s\n  %s\n  To move the project anyway, add --force.", problem, remedy)
 }
 
-func with(list []string, element string) []string {
+func with[T comparable](list []T, element T) []T {
 	if slices.Contains(list, element) {
 		return list
 	}
@@ -121,8 +127,8 @@ func (s *survey) hasDataOf(d plan.Desired, v workload.Volume) bool {
 // check finds the sources, the refusals and the warnings.
 func (s *survey) check() error {
 	s.checkDirectory()
-	if len(s.refusals) > 0 {
-		return nil // all further findings would be about the wrong project
+	if s.isElsewhere {
+		return nil
 	}
 
 	for _, c := range s.damaged {
@@ -150,6 +156,7 @@ func (s *survey) checkDirectory() {
 	for _, c := range s.own {
 		there := c.Config.Labels[engine.LabelDirectory]
 		if there != "" && !isSameFile(here, there) {
+			s.isElsewhere = true
 			s.refuse("Docker's project %s was started in %s, and not in %s\n"+
 				"  To move that project, run the command in its directory. If yours is another project, give it another name with -p.",
 				s.project.Spelling, there, here)

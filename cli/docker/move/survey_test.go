@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/docker/engine"
@@ -168,7 +169,7 @@ func TestRefusals(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := surveyOf(t, test.file, test.containers, test.volumes)
-			if len(s.refusals) != 1 || !strings.Contains(s.refusals[0], test.want) {
+			if len(s.refusals) != 1 || !strings.Contains(s.refusals[0].String(), test.want) {
 				t.Errorf("got the refusals %q, want one with %q", s.refusals, test.want)
 			}
 		})
@@ -241,4 +242,11 @@ func TestAContainerOfTheProjectsImageIsNotTheProjects(t *testing.T) {
 	if s := surveyOf(t, namedVolume, database()+neighbour(labels), ""); len(s.own) != 1 {
 		t.Errorf("the move would remove %+v", s.own)
 	}
+}
+
+func messagesOf(refusals []accept.Refusal) (text string) {
+	for _, r := range refusals {
+		text += r.String() + "\n"
+	}
+	return text
 }
