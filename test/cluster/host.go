@@ -161,7 +161,7 @@ func (h *Host) PowerOff() error {
 
 // Replace discards the host with its disk, and boots a fresh machine with the same name, address and SSH host key.
 func (h *Host) Replace(ctx context.Context) error {
-	image, err := HostImage(ctx, h.set.record.Options.Packages...)
+	image, err := HostImageOf(ctx, h.set.record.Options.Release, h.set.record.Options.Packages...)
 	if err != nil {
 		return err
 	}

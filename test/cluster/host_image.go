@@ -22,6 +22,11 @@ var hostImageScript string
 // HostImage returns the path of the disk image from which hosts start. The first call builds it in the user's cache
 // directory, which takes about a minute and needs apt's sources. packages are the Debian packages to add.
 func HostImage(ctx context.Context, packages ...string) (string, error) {
+	return HostImageOf(ctx, "", packages...)
+}
+
+// HostImageOf is like HostImage for the Debian release with a code name. "" means this machine's.
+func HostImageOf(ctx context.Context, release string, packages ...string) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", err
@@ -30,6 +35,13 @@ func HostImage(ctx context.Context, packages ...string) (string, error) {
 	directory := filepath.Join(cache, "colloid", "hosts")
 	if err := os.MkdirAll(directory, 0o700); err != nil {
 		return "", err
+	}
+
+	added := strings.Join(packages, ",")
+	digest := sha256.Sum256([]byte(hostImageScript + added + release))
+	image := filepath.Join(directory, fmt.Sprintf("debian-%x.ext4", digest[:6]))
+	if _, err := os.Stat(image); err == nil {
+		return image, nil
 	}
 
 	// The tests of several packages may ask at once.
@@ -42,15 +54,11 @@ func HostImage(ctx context.Context, packages ...string) (string, error) {
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		return "", fmt.Errorf("lock %s: %w", directory, err)
 	}
-
-	added := strings.Join(packages, ",")
-	digest := sha256.Sum256([]byte(hostImageScript + added))
-	image := filepath.Join(directory, fmt.Sprintf("debian-%x.ext4", digest[:6]))
 	if _, err := os.Stat(image); err == nil {
 		return image, nil
 	}
 
-	build := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-euc", hostImageScript, "sh", image, added)
+	build := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-euc", hostImageScript, "sh", image, added, release)
 	return image, runQuietly("build the hosts' disk image", build)
 }
 

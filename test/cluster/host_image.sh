@@ -1,5 +1,6 @@
-# Builds the disk image $1, from which every test host starts: a minimal Debian with systemd and sshd. On Debian, it has this
-# machine's release and uses its apt sources. It runs in a mount namespace of its own. $2 lists further packages.
+# Builds the disk image $1, from which every test host starts: a minimal Debian with systemd and sshd. On Debian, it uses this
+# machine's apt sources, and has its release unless $3 names another. $2 lists further packages. The script runs in a mount
+# namespace of its own.
 image=$1 root=$1.root
 umask 022
 
@@ -7,7 +8,7 @@ umask 022
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 if [ "$ID" = debian ]; then
 	release=$VERSION_CODENAME
-	sources=$(apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) main' \
+	sources=$(apt-get indextargets --format "deb \$(REPO_URI) ${3:-\$(RELEASE)} main" \
 		'Created-By: Packages' "Codename: $release" 'Origin: Debian' | sort -u)
 elif [ -e $keyring ]; then
 	release=bookworm
@@ -27,7 +28,7 @@ mount -t tmpfs -o mode=755 tmpfs "$root"
 echo "$sources" | sed '/^$/d' | mmdebstrap --mode=root --variant=apt \
 	--aptopt='Acquire::Retries "3"' --aptopt="// $(apt-config dump --format '%n%f "%v";' Acquire::http Acquire::https)" \
 	--include=systemd,systemd-sysv,dbus,openssh-server,sudo,e2fsprogs,iproute2,procps,nftables,curl,restic${2:+,$2} \
-	"$release" "$root" ${sources:+-}
+	"${3:-$release}" "$root" ${sources:+-}
 rm -rf "$root"/usr/share/doc/* "$root"/usr/share/locale/* "$root"/usr/share/man/* "$root/etc/apt/apt.conf.d/99mmdebstrap"
 
 chroot "$root" useradd --create-home --password '*' admin

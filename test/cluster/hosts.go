@@ -25,6 +25,8 @@ type HostsOptions struct {
 	Hosts    int    // default 3
 	Binaries string // directory with the laptop's colloid
 	Layout   Layout // default: one LAN
+	// Release is the code name of the hosts' Debian. The default is this machine's.
+	Release string
 	// Packages are Debian packages that the hosts have besides the minimal system.
 	Packages []string
 	// Detached lets the hosts outlive the calling process. Otherwise they lose power when it exits.

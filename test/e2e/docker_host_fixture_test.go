@@ -17,11 +17,49 @@ import (
 // dockerPackages are Debian's packages of the Docker engine.
 var dockerPackages = []string{"docker.io", "iptables"}
 
+// imageStore is a way in which Docker keeps images, with a Debian whose engine offers it.
+type imageStore struct {
+	name     string
+	release  string
+	packages []string
+	settings string // the members that daemon.json needs, each after a comma
+}
+
+var (
+	// classicStore identifies an image by its configuration, and keeps it for as long as a container uses it.
+	classicStore = imageStore{name: "classic", packages: dockerPackages}
+
+	// containerdStore is the default since Docker 29. It identifies an image by its manifest or index, and a build can drop the image
+	// of a running container. Debian 13 also keeps /tmp in memory.
+	containerdStore = imageStore{
+		name: "containerd", release: "trixie", packages: []string{"docker.io", "docker-cli", "docker-buildx", "iptables"},
+		settings: `, "features": {"containerd-snapshotter": true}`,
+	}
+)
+
+// onBothStores runs a parallel test once for each image store, on a host that startDockerHostWith has started.
+func onBothStores(t *testing.T, run func(*testing.T, dockerHost)) {
+	t.Helper()
+	stores := []imageStore{classicStore, containerdStore}
+	for _, store := range stores {
+		needDockerHostWith(t, store)
+	}
+
+	t.Parallel()
+	for _, store := range stores {
+		t.Run(store.name, func(t *testing.T) {
+			t.Parallel()
+			run(t, startDockerHostWith(t, store))
+		})
+	}
+}
+
 // dockerHost is a host with systemd, a running Docker engine and Compose v2. Its user admin has sudo, and is not in the group
 // docker. Docker keeps its data in dockerDataRoot.
 type dockerHost struct {
 	hostsFixture
 	*cluster.Host
+	store imageStore
 }
 
 // dockerDataRoot is not Docker's default.
@@ -30,11 +68,16 @@ const dockerDataRoot = "/srv/docker"
 // needDockerHost is like needHosts.
 func needDockerHost(t *testing.T) {
 	t.Helper()
+	needDockerHostWith(t, classicStore)
+}
+
+func needDockerHostWith(t *testing.T, store imageStore) {
+	t.Helper()
 	needHosts(t)
 	if dockerd.ComposePath() == "" {
 		t.Skip("needs Compose v2: run .ci/install .ci/packages-soak")
 	}
-	if _, err := cluster.HostImage(t.Context(), dockerPackages...); err != nil {
+	if _, err := cluster.HostImageOf(t.Context(), store.release, store.packages...); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -42,13 +85,18 @@ func needDockerHost(t *testing.T) {
 // startDockerHost boots a host, and installs Colloid's package there. The host is not yet a cluster; see initCluster.
 func startDockerHost(t *testing.T) dockerHost {
 	t.Helper()
-	f := startHostsWith(t, cluster.HostsOptions{Hosts: 1, Packages: dockerPackages})
-	h := dockerHost{f, f.host(1)}
+	return startDockerHostWith(t, classicStore)
+}
+
+func startDockerHostWith(t *testing.T, store imageStore) dockerHost {
+	t.Helper()
+	f := startHostsWith(t, cluster.HostsOptions{Hosts: 1, Release: store.release, Packages: store.packages})
+	h := dockerHost{f, f.host(1), store}
 
 	const plugin = "/usr/libexec/docker/cli-plugins/docker-compose"
 	f.shell("ssh root@host1 'install -D /dev/stdin " + plugin + "' <" + dockerd.ComposePath())
 	f.shell("tar -chf - v1 | ssh root@host1 'tar -C /opt -xf -'")
-	h.asRoot(`echo '{"data-root": "` + dockerDataRoot + `"}' >/etc/docker/daemon.json
+	h.asRoot(`echo '{"data-root": "` + dockerDataRoot + `"` + store.settings + `}' >/etc/docker/daemon.json
 		systemctl restart docker; rm -r /var/lib/docker
 		sh /opt/v1/install.sh /opt/v1`)
 	return h
