@@ -60,7 +60,7 @@ type Progress struct {
 	Reached  Conditions // by the revision that the operator has applied
 	StandIns Conditions // by the revisions that go on serving after its rollout has failed
 
-	HasPassed     bool // that revision has been good, perhaps in another container, or has no probation
+	HasPassed     bool // that revision has been good, perhaps in another container, or its probation decides nothing
 	HasFailed     bool // it is stopped, unhealthy, late, crashing or without a cell, or it has exited
 	HasNoReplicas bool // and is not merely stopped, and its own dependencies are met
 }
