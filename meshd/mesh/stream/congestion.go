@@ -13,9 +13,9 @@ import (
 const (
 	windowInitial = 8
 	windowMin     = 4
-	// WindowMax limits a stream's datagrams in flight and in the receive buffer. Half as many would reach 20 MB/s at 50
-	// ms only with no scheduling delays.
-	WindowMax = 2048
+	// WindowMax limits a stream's datagrams in flight and in the receive buffer. 1 Gbit/s needs 2,750 at a round
+	// trip of 25 ms. A sender keeps to the receiver's credit, so the two ends need not have the same limit.
+	WindowMax = 4096
 
 	rtoMin     = 200 * time.Millisecond
 	rtoMax     = 2 * time.Second

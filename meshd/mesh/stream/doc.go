@@ -13,6 +13,6 @@
 // data cannot, so a service must not act until it has read from the stream.
 //
 // A cell has at most 256 streams, accepts 64 per peer and 200 per second, and uses 64 MiB of buffers. A stream has at
-// most 2048 datagrams in flight, 290 KB unsent and 2048 unread. A cell relays at most 256 streams, 8 per source, at 32
+// most 4096 datagrams in flight, 290 KB unsent and 4096 unread. A cell relays at most 256 streams, 8 per source, at 32
 // MiB/s each and over at most 8 hops. Nothing is allocated per datagram.
 package stream

@@ -20,6 +20,10 @@ const (
 	scarce = 64
 )
 
+// selectiveTags are the extensions that carry the bitmap of an acknowledgment. They must cover the whole window, because a
+// sender takes a datagram for lost once later ones are acknowledged.
+var selectiveTags = [...]uint8{wire.ExtensionSelective, wire.ExtensionSelectiveMore}
+
 // inSlot is a received chunk that has not been fully read.
 type inSlot struct {
 	buffer       *chunk // nil for a CLOSE
@@ -37,7 +41,7 @@ type incoming struct {
 	unacked        int
 	ackNow         bool
 	ackAt          clock.Instant // 0 = none due
-	extended       [bitmapWords * 8]byte
+	extended       [len(selectiveTags) * wire.ExtensionSizeMax]byte
 }
 
 func (in *incoming) init() {
@@ -201,7 +205,13 @@ func (s *Stream) advanced() {
 func (s *Stream) credit() uint32 {
 	in := &s.in
 	free := s.mux.pool.available() / 2
-	return min(in.read-1+WindowMax, in.cum+uint32(max(free, windowInitial)))
+
+	// A stream whose reader never starts holds only half as much memory.
+	window := uint32(WindowMax)
+	if in.read <= WindowMax/2 {
+		window /= 2
+	}
+	return min(in.read-1+window, in.cum+uint32(max(free, windowInitial)))
 }
 
 // sendAck sends an acknowledgment.
@@ -218,8 +228,11 @@ func (s *Stream) sendAck() {
 			size++
 		}
 
-		if size > 0 {
-			ack.Extensions = wire.AppendExtension(m.extension[:0], wire.ExtensionSelective, in.extended[:size])
+		ack.Extensions = m.extension[:0]
+		for i, bitmap := 0, in.extended[:size]; len(bitmap) > 0; i++ {
+			n := min(len(bitmap), wire.ExtensionSizeMax)
+			ack.Extensions = wire.AppendExtension(ack.Extensions, selectiveTags[i], bitmap[:n])
+			bitmap = bitmap[n:]
 		}
 	}
 

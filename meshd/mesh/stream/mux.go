@@ -145,7 +145,7 @@ func New(options Options) *Mux {
 		options: options,
 		pool:    pool{max: options.MemoryMax / chunkSize},
 		streams: make(map[streamKey]*Stream),
-		payload: make([]byte, 0, wire.PayloadMax), extension: make([]byte, 0, 256),
+		payload: make([]byte, 0, wire.PayloadMax), extension: make([]byte, 0, wire.PayloadMax),
 		accepts: acceptBurst, stale: true,
 	}
 	if options.AES {

@@ -11,7 +11,7 @@ import (
 const (
 	// unsentMax limits the unsent chunks, to 290 KB.
 	unsentMax = 256
-	outMax    = 4096 // slots; must exceed WindowMax + unsentMax
+	outMax    = 8192 // slots; must exceed WindowMax + unsentMax
 	outMin    = 32
 	// fastRetransmit is the number of later datagrams that must be acknowledged before one counts as lost.
 	fastRetransmit = 3
@@ -297,10 +297,12 @@ func (s *Stream) receiveAck(now clock.Instant, ack *wire.StreamAck) {
 	}
 
 	newly += s.selective(ack.Sequence+2, ack.Selective, &newest)
-	if extended := extension(ack.Extensions, wire.ExtensionSelective); extended != nil {
-		for i, bits := range extended {
-			newly += s.selective(ack.Sequence+66+8*uint32(i), uint64(bits), &newest)
+	from := ack.Sequence + 66
+	for _, tag := range selectiveTags {
+		for i, bits := range extension(ack.Extensions, tag) {
+			newly += s.selective(from+8*uint32(i), uint64(bits), &newest)
 		}
+		from += 8 * wire.ExtensionSizeMax
 	}
 
 	if newly == 0 {

@@ -17,6 +17,7 @@ func TestThroughput(t *testing.T) {
 		want float64 // MB/s
 	}{
 		{"50 ms", link{delay: 25 * time.Millisecond}, 64 << 20, 20},
+		{"25 ms, 1 Gbit/s", link{delay: 12500 * time.Microsecond, rate: 125e6, queue: 3e6}, 384 << 20, 100},
 		{"50 ms, 1 % loss", link{delay: 25 * time.Millisecond, loss: 0.01}, 12 << 20, 3},
 		{"50 ms, 5 % loss", link{delay: 25 * time.Millisecond, loss: 0.05}, 12 << 20, 1},
 		{"50 ms, reordering", link{delay: 25 * time.Millisecond, jitter: 3 * time.Millisecond}, 12 << 20, 8},

@@ -42,7 +42,12 @@ const (
 	// ExtensionCipher is one byte. Bit 0 offers AES-256-GCM in STREAM_OPEN and selects it in STREAM_ACK 0. The default
 	// is ChaCha20-Poly1305.
 	ExtensionCipher uint8 = 5
+	// ExtensionSelectiveMore continues an ExtensionSelective that has ExtensionSizeMax bytes.
+	ExtensionSelectiveMore uint8 = 6
 )
+
+// ExtensionSizeMax is the maximum length of an extension's value.
+const ExtensionSizeMax = 255
 
 // NextExtension takes the first extension (tag 1, length 1, bytes) off raw; ok is false when raw is
 // empty or malformed. Unknown tags are to be skipped.
@@ -56,7 +61,7 @@ func NextExtension(raw []byte) (tag uint8, value, rest []byte, ok bool) {
 
 // AppendExtension appends one extension; tags ascend and do not repeat within a message.
 func AppendExtension(dst []byte, tag uint8, value []byte) []byte {
-	if len(value) > 255 {
+	if len(value) > ExtensionSizeMax {
 		panic("wire: extension longer than 255 bytes")
 	}
 	return append(append(dst, tag, byte(len(value))), value...)
