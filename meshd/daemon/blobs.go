@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/daemon/pump"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -47,7 +47,7 @@ type blobPulls struct {
 }
 
 // blobPull tries peers in turn until one has the blob, then copies it to a descriptor from runnerd. The fetcher
-// verifies the digest. A single buffer provides backpressure.
+// verifies the digest.
 type blobPull struct {
 	image    [32]byte
 	owner    *blobPulls
@@ -64,10 +64,7 @@ type blobPull struct {
 	timer    *time.Timer
 	over     bool
 
-	file    *os.File
-	up      chan []byte // feeds the writer goroutine
-	writing bool        // the writer holds a block
-	ended   bool        // the peer closed its side, and up is closed
+	pump *pump.Pump // nil until runnerd has passed the descriptor
 }
 
 var errBadBlobRequest = errors.New("blob request without a number, image or digest")
@@ -216,7 +213,7 @@ func (p *blobPull) Readable(s *stream.Stream) {
 	switch {
 	case p.over || s != p.stream:
 	case p.accepted:
-		p.pump()
+		p.pump.Readable()
 	default:
 		p.readAnswer()
 	}
@@ -277,61 +274,15 @@ func (p *blobPull) carry(file *os.File, err error) {
 		return
 	}
 
-	p.file = pollable(file)
-	p.up = make(chan []byte, 1)
-	go p.write(p.file, p.up)
-	go p.watch(p.file)
-	p.pump()
-}
-
-// pump passes received data to the writer goroutine, one block at a time.
-func (p *blobPull) pump() {
-	finished := p.ended || p.over
-	if p.file == nil || p.writing || finished {
-		return
+	// The fetcher sends nothing, and closes its end once it has the blob or has given up.
+	p.pump, err = pump.Start(p.stream, file, p.owner.daemon.inbox.post, func() { p.finish(stream.ReasonCanceled) })
+	if err != nil {
+		p.finish(stream.ReasonFailed)
 	}
-
-	var block []byte
-	for piece := p.stream.Peek(); piece != nil && len(block)+len(piece) <= attachBlock; piece = p.stream.Peek() {
-		block = append(block, piece...)
-		p.stream.Discard(len(piece))
-	}
-
-	switch {
-	case len(block) > 0:
-		p.writing = true
-		p.up <- block // cannot block: only one block is outstanding
-	case p.stream.End():
-		p.ended = true
-		close(p.up)
-	}
-}
-
-// write copies blocks to file and then signals EOF.
-func (p *blobPull) write(file *os.File, up <-chan []byte) {
-	for block := range up {
-		_, err := file.Write(block)
-		p.owner.daemon.inbox.post(func() {
-			p.writing = false
-			if err != nil {
-				p.finish(stream.ReasonCanceled)
-				return
-			}
-			p.pump()
-		})
-	}
-
-	shutdownWrite(file)
-}
-
-// watch detects the fetcher closing its end, even while no data flows.
-func (p *blobPull) watch(file *os.File) {
-	_, _ = io.Copy(io.Discard, file)
-	p.owner.daemon.inbox.post(func() { p.finish(stream.ReasonCanceled) })
 }
 
 // Writable implements stream.Endpoint. The request always fits in the send buffer.
-func (p *blobPull) Writable(*stream.Stream) {}
+func (p *blobPull) Writable(*stream.Stream) { p.pump.Writable() }
 
 // Closed implements stream.Endpoint.
 func (p *blobPull) Closed(s *stream.Stream, reason stream.Reason) {
@@ -368,13 +319,6 @@ func (p *blobPull) finish(reason stream.Reason) {
 	if p.stream != nil {
 		p.stream.Reset(reason)
 	}
-	if p.up != nil && !p.ended {
-		p.ended = true
-		close(p.up)
-	}
 
-	if p.file != nil {
-		_ = p.file.SetDeadline(time.Unix(1, 0))
-		p.file.Close()
-	}
+	p.pump.Close()
 }

@@ -54,7 +54,7 @@ var layers = [][]string{
 	{"volumed/blockd/replica"},
 	{"test/sim"},
 	{"meshd/daemon/reactor", "meshd/daemon/resolver", "meshd/daemon/storage", "meshd/daemon/apiserver"},
-	{"meshd/daemon/helpers/helperlink"},
+	{"meshd/daemon/helpers/helperlink", "meshd/daemon/pump"},
 	{"meshd/daemon/helpers/bpfclient", "meshd/daemon/helpers/gwclient", "meshd/daemon/helpers/runnerclient"},
 	{"meshd/daemon/helpers/volumeclient", "meshd/daemon/helpers/blockclient", "meshd/daemon/wasmproxy"},
 	{"meshd"},

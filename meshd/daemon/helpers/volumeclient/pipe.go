@@ -1,7 +1,6 @@
 package volumeclient
 
 import (
-	"net"
 	"os"
 	"time"
 
@@ -9,34 +8,25 @@ import (
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/meshd/daemon/helpers/helperlink"
+	"colloid.net/meshd/daemon/pump"
 	"colloid.net/meshd/mesh/stream"
 )
 
-const (
-	blockSize = 128 << 10
-	// closeTimeout is how long a stream stays open for its last bytes after volumed has closed the socket.
-	closeTimeout = time.Minute
-)
+// closeTimeout is how long a stream stays open for its last bytes after volumed has closed the socket.
+const closeTimeout = time.Minute
 
-// pipe copies between a stream and a socket of volumed. It holds one block in each direction, so a slow reader stalls
-// the writer. The fields belong to the event loop.
+// pipe connects a stream to a socket of volumed. The fields belong to the event loop.
 type pipe struct {
 	link    *helperlink.Link
 	stream  *stream.Stream
+	pump    *pump.Pump // nil until volumed has passed the socket
 	cancel  func()
 	release func() // returns the volume that the stream has borrowed
-	socket  *net.UnixConn
 	over    bool
-
-	out   []byte        // read from the socket and not yet written to the stream
-	taken chan struct{} // signals that out is empty; closed at the end
-	in    chan []byte   // to the socket; an empty block ends that direction
-	spare []byte        // the block for in, unless it is being written
 }
 
 func newPipe(link *helperlink.Link) *pipe {
-	return &pipe{link: link, cancel: func() {}, release: func() {},
-		taken: make(chan struct{}, 1), in: make(chan []byte, 1)}
+	return &pipe{link: link, cancel: func() {}, release: func() {}}
 }
 
 func (p *pipe) connect(s *stream.Stream, connect *volumepb.Connect) {
@@ -44,22 +34,27 @@ func (p *pipe) connect(s *stream.Stream, connect *volumepb.Connect) {
 	p.cancel = p.link.RequestFD(func(tag uint64) proto.Message {
 		connect.Tag = tag
 		return &volumepb.Command{Body: &volumepb.Command_Connect{Connect: connect}}
-	}, func(file *os.File, err error) {
-		if err == nil && !p.over {
-			conn, _ := net.FileConn(file)
-			p.socket, _ = conn.(*net.UnixConn)
-		}
-		file.Close()
-		if p.socket == nil {
-			p.reset()
-			return
-		}
+	}, p.carry)
+}
 
-		p.spare = make([]byte, 0, blockSize)
-		go p.read()
-		go p.write()
-		p.Readable(s)
-	})
+// carry starts copying between the socket and the stream.
+func (p *pipe) carry(socket *os.File, err error) {
+	if err != nil || p.over {
+		socket.Close()
+		p.reset()
+		return
+	}
+
+	p.pump, err = pump.Start(p.stream, socket, p.link.Post, p.closeWrite)
+	if err != nil {
+		p.reset()
+	}
+}
+
+func (p *pipe) closeWrite() {
+	timer := time.AfterFunc(closeTimeout, func() { p.link.Post(p.reset) })
+	p.cancel = func() { timer.Stop() }
+	p.stream.CloseWrite()
 }
 
 func (p *pipe) reset() {
@@ -68,79 +63,19 @@ func (p *pipe) reset() {
 	}
 }
 
-func (p *pipe) read() {
-	for block, open := make([]byte, blockSize), true; open; _, open = <-p.taken {
-		n, err := p.socket.Read(block)
-		if err != nil {
-			break
-		}
-		p.link.Post(func() { p.out = block[:n]; p.Writable(p.stream) })
-	}
-
-	p.link.Post(func() {
-		if !p.over {
-			p.cancel = stopper(time.AfterFunc(closeTimeout, func() { p.link.Post(p.reset) }))
-			p.stream.CloseWrite()
-		}
-	})
-}
-
-func stopper(t *time.Timer) func() { return func() { t.Stop() } }
-
-func (p *pipe) write() {
-	defer p.socket.Close()
-
-	for block := range p.in {
-		if len(block) == 0 {
-			_ = p.socket.CloseWrite()
-			continue
-		}
-		_, _ = p.socket.Write(block) // read notices a closed socket
-		p.link.Post(func() { p.spare = block[:0]; p.Readable(p.stream) })
-	}
-}
-
 // Accepted implements stream.Endpoint.
 func (p *pipe) Accepted(*stream.Stream) {}
 
 // Writable implements stream.Endpoint.
-func (p *pipe) Writable(s *stream.Stream) {
-	if p.over || len(p.out) == 0 {
-		return
-	}
-	n, _ := s.Write(p.out) // Closed reports a failure
-	p.out = p.out[n:]
-	if len(p.out) == 0 && !p.over {
-		p.taken <- struct{}{}
-	}
-}
+func (p *pipe) Writable(*stream.Stream) { p.pump.Writable() }
 
 // Readable implements stream.Endpoint.
-func (p *pipe) Readable(s *stream.Stream) {
-	block := p.spare
-	if p.over || block == nil {
-		return
-	}
-
-	for piece := s.Peek(); piece != nil && len(block)+len(piece) <= blockSize; piece = s.Peek() {
-		block = append(block, piece...)
-		s.Discard(len(piece))
-	}
-
-	if (len(block) > 0 || s.End()) && !p.over {
-		p.spare = nil
-		p.in <- block
-	}
-}
+func (p *pipe) Readable(*stream.Stream) { p.pump.Readable() }
 
 // Closed implements stream.Endpoint.
 func (p *pipe) Closed(*stream.Stream, stream.Reason) {
 	p.over = true
 	p.cancel()
 	p.release()
-	close(p.taken)
-	close(p.in)
-	if p.socket != nil {
-		_ = p.socket.SetWriteDeadline(time.Now().Add(time.Second)) // unblocks write, which closes the socket
-	}
+	p.pump.Close()
 }
