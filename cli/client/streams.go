@@ -30,8 +30,10 @@ type Multiplexer struct {
 type Remote struct {
 	Of     *Multiplexer
 	handle uint32
-	pieces chan []byte // closed at the end
-	rest   []byte
+	pieces chan []byte   // closed at the end
+	spare  chan []byte   // pieces that have been read, without which a download makes as much garbage as it receives
+	piece  []byte        // the piece that is being read
+	rest   []byte        // the unread part of piece
 	quit   chan struct{} // closed by Close
 	once   sync.Once
 	err    error // valid once pieces is closed; nil after a clean close
@@ -94,7 +96,7 @@ func (m *Multiplexer) receive() {
 
 		if len(event.Data) > 0 {
 			select {
-			case r.pieces <- append([]byte(nil), event.Data...):
+			case r.pieces <- append(r.emptyPiece(), event.Data...):
 			case <-r.quit:
 			}
 		}
@@ -125,6 +127,7 @@ func (m *Multiplexer) OpenRaw(kind uint8, cell uint64, name string, grant, first
 
 	m.last++
 	r := &Remote{Of: m, handle: m.last, pieces: make(chan []byte, streamQueueSize), quit: make(chan struct{})}
+	r.spare = make(chan []byte, streamQueueSize)
 	m.streams[r.handle] = r
 	m.mutex.Unlock()
 
@@ -152,6 +155,15 @@ func (m *Multiplexer) reason(err error) error {
 	}
 }
 
+func (r *Remote) emptyPiece() []byte {
+	select {
+	case piece := <-r.spare:
+		return piece
+	default:
+		return nil
+	}
+}
+
 // Read implements io.Reader.
 func (r *Remote) Read(p []byte) (int, error) {
 	if len(r.rest) == 0 {
@@ -162,7 +174,12 @@ func (r *Remote) Read(p []byte) (int, error) {
 			}
 			return 0, io.EOF
 		}
-		r.rest = piece
+
+		select {
+		case r.spare <- r.piece[:0]:
+		default:
+		}
+		r.piece, r.rest = piece, piece
 	}
 
 	n := copy(p, r.rest)

@@ -146,6 +146,12 @@ func AppendStreamData(dst []byte, handle uint32, data []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(dst, handle), data...)
 }
 
+// ExtendStreamData adds data to the frame of data that begins at dst[start:], which must be the last one.
+func ExtendStreamData(dst []byte, start int, data []byte) []byte {
+	binary.BigEndian.PutUint32(dst[start:], binary.BigEndian.Uint32(dst[start:])+uint32(len(data)))
+	return append(dst, data...)
+}
+
 // StreamEvent is an event on one stream.
 type StreamEvent struct {
 	Handle uint32
@@ -159,7 +165,7 @@ type StreamEvent struct {
 // StreamConnection multiplexes streams. Only one goroutine may call Next; the other methods are safe for concurrent
 // use.
 type StreamConnection struct {
-	input      *bufio.Reader // a frame from another cell has only the data of one datagram
+	input      *bufio.Reader
 	connection net.Conn
 	buffer     []byte
 	mutex      sync.Mutex // serializes frame writes

@@ -71,6 +71,7 @@ type Server struct {
 	grants  *grants
 
 	logs, execs, usages int
+	wideWindows         chan struct{} // see inputQueue
 }
 
 // New loads the used grants from the state directory of process. All attachments end when quit is closed.
@@ -81,7 +82,7 @@ func New(host Host, process *helper.Process, quit <-chan struct{}) *Server {
 	}
 
 	grants.save(&process.Writer) // the file must exist before the disk fills
-	return &Server{host: host, process: process, quit: quit, grants: grants}
+	return &Server{host: host, process: process, quit: quit, grants: grants, wideWindows: make(chan struct{}, wideWindowsMax)}
 }
 
 // Attach connects a descriptor to an instance and passes it to meshd, or replies with a refusal.

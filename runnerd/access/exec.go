@@ -274,7 +274,7 @@ func (s *Server) execute(job *backend.Job, r *execRequest, connection *os.File) 
 	e := &execution{connection: connection, frames: attach.NewWriter(connection), gone: make(chan struct{}), quit: s.quit,
 		tidies: r.copy && r.into}
 	if !r.copy { // see execution.queue
-		e.queue = newInputQueue()
+		e.queue = newInputQueue(s.wideWindows)
 	}
 
 	var err error

@@ -34,7 +34,7 @@ func (s *Server) attachJob(from *Session, channel uint64, i Instance, job Waitin
 		return
 	}
 
-	e := &execution{gone: make(chan struct{}), quit: s.quit, queue: newInputQueue(), inside: job}
+	e := &execution{gone: make(chan struct{}), quit: s.quit, queue: newInputQueue(s.wideWindows), inside: job}
 	var standard [3]*os.File
 	err := e.openStreams(r, &standard)
 	var theirs *os.File

@@ -63,7 +63,7 @@ type pipeSink struct {
 
 var errReaderGone = errors.New("the reader closed the stream")
 
-const pipeBlock = 16 << 10
+const pipeBlock = 48 << 10 // with the last frame, it fits a pipe
 
 func (p *pipeSink) frame(kind attach.Kind, payload []byte) error {
 	p.buffer = attach.Append(p.buffer, kind, payload)

@@ -73,8 +73,9 @@ func readMessage(r io.Reader, document any) error {
 	return json.Unmarshal(text, document)
 }
 
-// windowSize is the number of unread bytes per stream. It allows 20 MB/s at a round-trip time of 100 ms.
-const windowSize = 2 << 20
+// windowSize is the number of unread bytes per stream. yamux renews the window when half of it is used, and that half
+// covers all that OpenSSH keeps in flight for a session.
+const windowSize = 4 << 20
 
 // sessionConfig leaves the detection of a dead peer to ssh, because a ping of yamux can wait behind an upload.
 func sessionConfig() *yamux.Config {

@@ -301,6 +301,7 @@ func (c *client) take() (data []byte, streamed, ok bool) {
 	case len(c.streams.buffer) > 0 && !c.ended:
 		data = c.streams.buffer
 		c.streams.buffer = c.streams.spare
+		c.streams.lastSink = nil
 		return data, true, true
 	}
 

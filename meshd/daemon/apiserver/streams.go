@@ -41,6 +41,22 @@ type streams struct {
 	buffer  []byte // outgoing frames: up to StreamQueueMax of data and closingMax of control frames
 	spare   []byte
 	blocked bool // a stream is waiting for buffer space
+
+	// If the last frame in buffer has data, lastSink is its stream, and lastStart its offset.
+	lastSink  *sink
+	lastStart int
+}
+
+// appendData queues data. A stream delivers it in pieces of one datagram, so it extends the last frame if it can.
+func (q *streams) appendData(s *sink, p []byte) {
+	extendsLast := q.lastSink == s && len(q.buffer)-q.lastStart+len(p) <= api.StreamChunkMax
+	if extendsLast {
+		q.buffer = api.ExtendStreamData(q.buffer, q.lastStart, p)
+		return
+	}
+
+	q.lastSink, q.lastStart = s, len(q.buffer)
+	q.buffer = api.AppendStreamData(q.buffer, s.handle, p)
 }
 
 // sink implements Sink for one stream of a client.
@@ -58,6 +74,7 @@ func (s *sink) frame(code api.Code, payload []byte) {
 		return
 	}
 	c.streams.buffer = api.AppendFrame(c.streams.buffer, byte(code), payload)
+	c.streams.lastSink = nil
 	c.ready.Signal()
 }
 
@@ -82,7 +99,7 @@ func (s *sink) Data(p []byte) bool {
 		return false
 	}
 
-	c.streams.buffer = api.AppendStreamData(c.streams.buffer, s.handle, p)
+	c.streams.appendData(s, p)
 	c.ready.Signal()
 	return true
 }
