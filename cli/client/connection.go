@@ -311,18 +311,25 @@ func (s *Session) keys(name string, project *LocalProject) ([]string, error) {
 		return []string{name}, nil // a full key, which the daemon validates
 	}
 
-	var found []string
+	var candidates []string
 	for _, kind := range WorkloadKinds {
-		key := workload.Key(kind, name)
-		entries, err := s.Get(key)
-		if err == nil && project != nil {
-			err = project.checkService(entries)
-		}
-		if err != nil {
-			return nil, err
+		candidates = append(candidates, workload.Key(kind, name))
+	}
+
+	all, err := s.getEach(candidates)
+	if err != nil {
+		return nil, err
+	}
+
+	var found []string
+	for _, entries := range all {
+		if project != nil {
+			if err := project.checkService(entries); err != nil {
+				return nil, err
+			}
 		}
 		if len(LiveValues(entries)) > 0 {
-			found = append(found, key)
+			found = append(found, entries.Key)
 		}
 	}
 

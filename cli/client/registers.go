@@ -77,20 +77,24 @@ func commonPrefix(keys []string) string {
 // needsSignatures reports whether the values must come from statements, and not from the cell's word.
 func (r *Registers) needsSignatures() bool { return r.verified != nil && r.session.Relay != nil }
 
-func (r *Registers) read(keys []string) (err error) {
-	for _, key := range keys {
-		switch {
-		case r.stored[key] != nil:
-		case r.needsSignatures() && isWorkload(key):
+func (r *Registers) read(keys []string) error {
+	var unread []string
+	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
+		if r.needsSignatures() && isWorkload(key) {
 			r.stored[key] = storedIn(r.verified, key)
-		default:
-			r.stored[key], err = r.session.Get(key)
-		}
-		if err != nil {
-			return err
+		} else {
+			unread = append(unread, key)
 		}
 	}
-	return nil
+	if len(unread) == 0 {
+		return nil
+	}
+
+	all, err := r.session.agreeOnKeys(unread)
+	for _, st := range all {
+		r.stored[st.Key] = st
+	}
+	return err
 }
 
 // Get returns the values of a key. One that was not read has none, and cannot be written.
@@ -187,6 +191,33 @@ func (r *Registers) Validate(key string, value []byte) error {
 		return g.authorizeChange(key, value)
 	}
 	return g.Sign(g.Draft(key, value)) // the signature does not leave this process
+}
+
+// CheckTogether has the cells check several specs, by key, in one round trip. Validate then asks only about those that the
+// cells have refused, and reports the reason.
+func (r *Registers) CheckTogether(values map[string][]byte) {
+	keys := slices.Sorted(maps.Keys(values))
+	var requests [][]byte
+	for _, key := range keys {
+		request := api.WriteRequest{Expect: api.ExpectAny, Key: key, Value: values[key]}
+		requests = append(requests, request.Append(nil))
+	}
+
+	accepted, err := AgreeNow(r.session, "the workloads", func(host *Session) (accepted []string, _ error) {
+		for i, reply := range host.DoAll(api.CodeValidate, requests) {
+			if reply.Err == nil || NeedsSignature(reply.Err) {
+				accepted = append(accepted, keys[i])
+			}
+		}
+		return accepted, host.Client.Err()
+	})
+	if err != nil {
+		return // Validate meets the same problem
+	}
+
+	for _, key := range accepted {
+		r.accepted[key] = values[key]
+	}
 }
 
 // checkSpec has the cells make all checks of a write that do not concern its signature, unless they have done so.

@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -73,31 +72,57 @@ func isWorkload(key string) bool {
 // Get reads a key. For a missing key it returns no values and no error. A workload's values may lack the fields that
 // [Session.Reveal] adds.
 func (s *Session) Get(key string) (*Stored, error) {
+	all, err := s.getEach([]string{key})
+	if err != nil {
+		return nil, err
+	}
+	return all[0], nil
+}
+
+// getEach is like Get for several keys, of which either all or none are workloads.
+func (s *Session) getEach(keys []string) (all []*Stored, err error) {
 	isChecked, err := s.checksCell()
 	if err != nil {
 		return nil, err
 	}
-
-	if isChecked && isWorkload(key) {
-		v, err := s.Verify(key)
-		if err != nil {
-			return nil, err
-		}
-		return storedIn(v, key), nil
+	if !isChecked || !isWorkload(keys[0]) {
+		return s.agreeOnKeys(keys)
 	}
 
-	return AgreeOn(s, key, func(host *Session) (*Stored, error) { return host.get(key) }, distinctValues)
+	v, err := s.Verify(commonPrefix(keys))
+	if err != nil {
+		return nil, err
+	}
+	for _, key := range keys {
+		all = append(all, storedIn(v, key))
+	}
+	return all, nil
+}
+
+// agreeOnKeys returns the hosts' word about some keys.
+func (s *Session) agreeOnKeys(keys []string) ([]*Stored, error) {
+	subject := keys[0]
+	if len(keys) > 1 {
+		subject = "the workloads"
+	}
+
+	ask := func(host *Session) ([]*Stored, error) { return host.getAll(keys) }
+	return AgreeOn(s, subject, ask, func(all []*Stored) any {
+		var values []any
+		for _, st := range all {
+			values = append(values, distinctValues(st))
+		}
+		return values
+	})
 }
 
 // get returns the cell's word about a key.
 func (s *Session) get(key string) (*Stored, error) {
-	st := &Stored{isChecked: true}
-	err := s.Call(api.CodeGet, []byte(key), &st.entries)
-	st.Key = key
-	if errors.Is(err, api.ErrNotFound) {
-		return st, nil
+	all, err := s.getAll([]string{key})
+	if err != nil {
+		return nil, err
 	}
-	return st, s.Explain(key, err)
+	return all[0], nil
 }
 
 func distinctValues(st *Stored) any {

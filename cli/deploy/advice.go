@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"colloid.net/cli/client"
@@ -74,16 +75,43 @@ func DividePolicy(ctx context.Context, s *client.Session, steps []*plan.Step, is
 
 func reviewPolicy(ctx context.Context, s *client.Session, steps []*plan.Step) *policyReview {
 	r := &policyReview{app: s.App, session: s}
-	for _, st := range steps {
-		r.review(ctx, st)
+	for i, answers := range r.askTogether(ctx, steps) {
+		r.review(ctx, steps[i], answers)
 	}
 	return r
 }
 
-func (r *policyReview) review(ctx context.Context, st *plan.Step) {
+// checksAtOnce leaves half of the connections that runnerd serves at a time to other commands.
+const checksAtOnce = 8
+
+// askTogether returns the first host's answer about each step, if it gives one.
+func (r *policyReview) askTogether(ctx context.Context, steps []*plan.Step) [][]answer {
+	answers := make([][]answer, len(steps))
+	slots := make(chan struct{}, checksAtOnce)
+	var checks sync.WaitGroup
+	for i, st := range steps {
+		slots <- struct{}{}
+		checks.Go(func() {
+			defer func() { <-slots }()
+			answers[i] = r.ask(ctx, st, r.session)
+		})
+	}
+	checks.Wait()
+
+	// A host that has answered some checks may have been too busy for the others.
+	hasAnswered := slices.ContainsFunc(answers, func(some []answer) bool { return len(some) > 0 })
+	for i, st := range steps {
+		if hasAnswered && len(answers[i]) == 0 {
+			answers[i] = r.ask(ctx, st, r.session)
+		}
+	}
+	return answers
+}
+
+// review records what a step needs. answers has the first host's answer.
+func (r *policyReview) review(ctx context.Context, st *plan.Step, answers []answer) {
 	spec, _ := workload.Join(st.Spec, st.Launch) // validated before it was split
-	answers := r.ask(ctx, st, r.session)
-	if len(answers) == 0 { // apply also works without runnerd
+	if len(answers) == 0 {                       // apply also works without runnerd
 		return
 	}
 

@@ -95,6 +95,8 @@ func (c *Change) validate() error {
 		deleted = append(deleted, client.SpecsIn(c.registers.Get(d.Key))...)
 	}
 
+	var keys []string
+	values := map[string][]byte{}
 	for _, st := range c.Steps {
 		if !st.Result.IsWrite() {
 			continue
@@ -104,7 +106,15 @@ func (c *Change) validate() error {
 		if err != nil {
 			return exit.Rejected(fmt.Sprintf("%s cannot take over a route: %v\n  First delete the service that has the route.", st.Name(), err))
 		}
-		if err := c.Validate(st.Key, value); err != nil {
+		keys = append(keys, st.Key)
+		values[st.Key] = value
+	}
+
+	if len(keys) > 1 {
+		c.registers.CheckTogether(values)
+	}
+	for _, key := range keys {
+		if err := c.Validate(key, values[key]); err != nil {
 			return err
 		}
 	}

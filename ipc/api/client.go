@@ -64,6 +64,7 @@ type Client struct {
 	connection net.Conn
 	input      *bufio.Reader
 	broken     error
+	writeErr   error // of the first command that could not be sent
 }
 
 // Dial connects to the daemon's socket.
@@ -139,34 +140,13 @@ func (c *Client) Err() error {
 // Do sends a command and returns the reply's payload. After an error other than ErrNotFound, *ConflictError or
 // *ReplyError, the client is unusable.
 func (c *Client) Do(code Code, payload []byte) ([]byte, error) {
-	if len(payload) > code.RequestMax() {
-		return nil, fmt.Errorf("request of %d bytes is too large: the limit is %d", len(payload), code.RequestMax())
-	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	return c.do(code, payload)
-}
 
-// do sends a command and waits for its reply. The caller holds the lock.
-func (c *Client) do(code Code, payload []byte) ([]byte, error) {
-	if c.broken != nil {
-		return nil, c.broken
+	if err := c.send(code, payload); err != nil {
+		return nil, err
 	}
-	if err := c.connection.SetDeadline(c.deadline(code)); err != nil {
-		return nil, c.fail(err)
-	}
-
-	// Read even if the write fails: the daemon may have sent an error before closing.
-	writeErr := WriteFrame(c.connection, byte(code), payload)
-	reply, err := c.read()
-	if err != nil && !isReply(err) {
-		if writeErr != nil {
-			err = writeErr
-		}
-		return nil, c.fail(err)
-	}
-
-	return reply, err
+	return c.receive(code)
 }
 
 // DoJSON is Do for replies that are JSON documents.
