@@ -104,6 +104,7 @@ func attachLoop() (*os.File, error) {
 		err = unix.IoctlLoopConfigure(int(loop.Fd()), &config)
 		if err == nil {
 			bdiOfLoop(loop.Name()).set(0) // an earlier user may have left a limit
+			setReadAhead(loop)
 			return loop, nil
 		}
 
@@ -114,6 +115,18 @@ func attachLoop() (*os.File, error) {
 	}
 
 	return nil, errors.New("other processes keep taking the free loop devices")
+}
+
+// readAhead is how much the kernel reads ahead of a sequential reader. Each request takes a round trip through FUSE and blockd,
+// so the default of 128 KiB leaves the disk idle. Much more would slow down databases, since a fault in a mapped file reads as much.
+const readAhead = 1 << 20
+
+// setReadAhead only logs a failure, since the volume works with any read-ahead.
+func setReadAhead(loop *os.File) {
+	const sectorSize = 512
+	if err := unix.IoctlSetInt(int(loop.Fd()), unix.BLKRASET, readAhead/sectorSize); err != nil {
+		ratelog.Warn("cannot set a volume's read-ahead", "device", loop.Name(), "error", err)
+	}
 }
 
 func stepFormat(_, _ string) error {
