@@ -1,0 +1,25 @@
+package main
+
+// speedMutants are shortcuts that would make a command faster, and wrong.
+var speedMutants = []mutant{
+	{
+		name:  "lone-host-changes-volumes-at-once",
+		file:  "meshd/workloads/views.go",
+		edits: []edit{{"slices.Equal(before.Volumes, after.Volumes) && ", ""}},
+		suite: suite{"test/sim", "TestUpdate_OnALoneHostWaitsOnlyIfItsVolumesChange"},
+	},
+	{
+		name:  "dependant-skips-a-probation-that-can-roll-back",
+		file:  "meshd/workloads/jobs.go",
+		edits: []edit{{" && !view.spec.Update.AutoRollback", ""}},
+		suite: suite{"test/sim", "TestDependencies_AProbationIsAwaitedOnlyIfItCanTakeTheDependencyBack"},
+	},
+	{
+		name:  "dependant-follows-a-database-that-is-not-ready",
+		file:  "meshd/workloads/jobs.go",
+		edits: []edit{{" && p.Reached.Has(workload.ConditionHealthy)", ""}},
+		suite: suite{"test/sim", "TestDependencies_AProbationIsAwaitedOnlyIfItCanTakeTheDependencyBack"},
+	},
+}
+
+func init() { mutants = append(mutants, speedMutants...) }
