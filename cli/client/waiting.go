@@ -17,9 +17,10 @@ const (
 	// repeatNoticeAfter is how long a command repeats a request before it says why.
 	repeatNoticeAfter = 2 * time.Second
 
-	// changeInterval is the shortest time between two checks of a condition, which keeps a busy cluster from occupying
-	// its cell with status requests.
-	changeInterval = 100 * time.Millisecond
+	// The pause between two checks of a condition is an eighth of the wait so far, within these limits. A short wait thus
+	// ends promptly, and a long one does not occupy a busy cluster's cell with status requests.
+	changeIntervalMin = 10 * time.Millisecond
+	changeIntervalMax = 100 * time.Millisecond
 	// eagerPeriod is how long a wait checks its condition without waiting for a change. Most waits are shorter, and some
 	// things change without notice.
 	eagerPeriod = 3 * time.Second
@@ -160,7 +161,8 @@ func (s *Session) Await(ctx context.Context, isDone func() (bool, error)) error 
 // Await is like [Session.Await], for a wait whose isDone may move to another session.
 func Await(ctx context.Context, session func() *Session, isDone func() (bool, error)) error {
 	began := time.Now()
-	return Poll(ctx, changeInterval, func() (bool, error) {
+	interval := func() time.Duration { return min(max(time.Since(began)/8, changeIntervalMin), changeIntervalMax) }
+	return poll(ctx, interval, func() (bool, error) {
 		if s := session(); time.Since(began) > eagerPeriod {
 			// Watch returns after a second at the latest, and isDone reports a broken connection.
 			s.changeIndex, _ = s.Client.Watch(s.changeIndex)
@@ -172,6 +174,10 @@ func Await(ctx context.Context, session func() *Session, isDone func() (bool, er
 // Poll is like [Session.Await], but pauses for an interval between two calls. It is for displays that refresh, and for what
 // no single session can watch, such as a file, several hosts, or a daemon that restarts.
 func Poll(ctx context.Context, interval time.Duration, isDone func() (bool, error)) error {
+	return poll(ctx, func() time.Duration { return interval }, isDone)
+}
+
+func poll(ctx context.Context, interval func() time.Duration, isDone func() (bool, error)) error {
 	for {
 		if done, err := isDone(); done || err != nil {
 			return err
@@ -180,7 +186,7 @@ func Poll(ctx context.Context, interval time.Duration, isDone func() (bool, erro
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(interval):
+		case <-time.After(interval()):
 		}
 	}
 }
