@@ -11,7 +11,7 @@ import (
 
 // Advertisement is what the cell offers to the cluster.
 type Advertisement struct {
-	Flags    uint32               // state.Flag*
+	Flags    uint32               // schema.Flag*
 	Capacity *schema.CellCapacity // nil keeps the published value
 	Labels   map[string]string    // see OverrideLabels
 }

@@ -15,7 +15,7 @@ import (
 	"colloid.net/meshd/workloads/blobs"
 )
 
-// bodyFiles implements body.Disk with one file per body, named WORKLOAD.DIGEST. The body store verifies the content, so
+// bodyFiles implements blobs.Disk with one file per body, named WORKLOAD.DIGEST. The body store verifies the content, so
 // a corrupt file is fetched again.
 type bodyFiles struct {
 	daemon    *Daemon

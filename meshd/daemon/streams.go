@@ -20,7 +20,7 @@ const (
 )
 
 // clientStream connects a stream to a control client. The reactor goroutine owns its fields unless noted. It buffers
-// only one client frame and the control.Sink queue; beyond that the stream window provides backpressure.
+// only one client frame and the apiserver.Sink queue; beyond that the stream window provides backpressure.
 type clientStream struct {
 	daemon *Daemon
 	sink   apiserver.Sink
@@ -41,7 +41,7 @@ type clientStream struct {
 	resuming atomic.Bool // a Resume is queued
 }
 
-// openStream implements control.Options.OpenStream, on a client's goroutine.
+// openStream implements apiserver.Options.OpenStream, on a client's goroutine.
 func (d *Daemon) openStream(open api.StreamOpen, _ uint32, sink apiserver.Sink) apiserver.Handle {
 	s := &clientStream{daemon: d, sink: sink, request: open, taken: make(chan struct{}, 1)}
 	if open.Kind == api.StreamBackupAccept {
@@ -136,7 +136,7 @@ func (s *clientStream) release() {
 	}
 }
 
-// Write implements control.Handle, on the client's goroutine.
+// Write implements apiserver.Handle, on the client's goroutine.
 func (s *clientStream) Write(p []byte) <-chan struct{} {
 	select { // discard a stale signal from a closed stream
 	case <-s.taken:
@@ -175,7 +175,7 @@ func (s *clientStream) flush() {
 	}
 }
 
-// CloseWrite implements control.Handle.
+// CloseWrite implements apiserver.Handle.
 func (s *clientStream) CloseWrite() {
 	s.daemon.inbox.post(func() {
 		s.fin = true
@@ -183,7 +183,7 @@ func (s *clientStream) CloseWrite() {
 	})
 }
 
-// Cancel implements control.Handle.
+// Cancel implements apiserver.Handle.
 func (s *clientStream) Cancel() {
 	s.daemon.inbox.post(func() {
 		if s.stream == nil { // it may be waiting for its next attempt, or for a request to the backup unit
@@ -194,7 +194,7 @@ func (s *clientStream) Cancel() {
 	})
 }
 
-// Resume implements control.Handle.
+// Resume implements apiserver.Handle.
 func (s *clientStream) Resume() {
 	if s.resuming.Swap(true) {
 		return

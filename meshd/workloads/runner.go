@@ -187,7 +187,7 @@ type Helper interface {
 // HelperHello describes runnerd and its host.
 type HelperHello struct {
 	Software       string
-	Flags          uint32 // state.FlagProcess, FlagOCI, FlagWasm
+	Flags          uint32 // schema.FlagProcess, FlagOCI, FlagWasm
 	Capacity       schema.CellCapacity
 	Degradations   []string
 	Alarms         []api.Alarm // shown in status

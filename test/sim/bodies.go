@@ -5,7 +5,7 @@ import (
 	"colloid.net/meshd/workloads/blobs"
 )
 
-// bodyDisk implements body.Disk.
+// bodyDisk implements blobs.Disk.
 type bodyDisk struct{ *disk }
 
 func (d bodyDisk) Save(id blobs.ID, sealed []byte, done func(error)) {

@@ -162,7 +162,7 @@ func (h *host) report(i *instance) {
 	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperInstance(actual) }) })
 }
 
-// Do implements orchestrator.Helper. Its effects are deferred because the cell must not be reentered.
+// Do implements workloads.Helper. Its effects are deferred because the cell must not be reentered.
 func (h *host) Do(action runstate.Action) bool {
 	if h.QueueSize > 0 && h.queued >= h.QueueSize {
 		return false

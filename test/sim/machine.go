@@ -16,7 +16,7 @@ type Machine struct {
 	CPU, Memory, Disk, Instances uint32 // millicores, MiB, MiB; 0 = plenty
 	Labels                       [][2]string
 	Arch                         string // "" selects the native architecture
-	Runtimes                     uint32 // state.Flag*, 0 = all
+	Runtimes                     uint32 // schema.Flag*, 0 = all
 	Deny                         string // program that its policy refuses, "" = none
 	Share                        bool   // it has mounted sharePath
 }

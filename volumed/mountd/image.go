@@ -35,7 +35,7 @@ func (d *daemon) provideImage(c client, group string) error {
 	return d.provideAnyView(c, holding{image: image})
 }
 
-// holdImage is like holdView for the file in stepMountFD. No other process serves that file, so the mount cannot stall.
+// holdImage is like hold for the file in stepMountFD. No other process serves that file, so the mount cannot stall.
 func holdImage(directory, _ string) error {
 	lock, err := os.OpenFile(filepath.Join(directory, fileLock), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {

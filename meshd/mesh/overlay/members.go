@@ -20,9 +20,9 @@ type Member struct {
 	ID         wire.CellID
 	Address    netip.AddrPort // where datagrams go; invalid until an address is known
 	Candidates []schema.Candidate
-	Flags      uint32        // state.Flag*
+	Flags      uint32        // schema.Flag*
 	Reach      wire.Reach    // the cell's reachability
-	HomeRelays []wire.CellID // see state.CellContact
+	HomeRelays []wire.CellID // see schema.CellContact
 
 	Introduced   netip.AddrPort // the first known address, such as one that an operator gave; may be invalid
 	PrivateTried clock.Instant  // when its private address was last probed in place of a public one, or 0

@@ -1,7 +1,7 @@
 // Package crdt implements the replicated store: a map from key names to multi-value registers.
 //
 // A register holds a key's entries, each a dot and a value, and its context, the highest sequence seen from each actor.
-// Multiple entries are concurrent writes. Keys of category state.Status are max-registers and hold one entry.
+// Multiple entries are concurrent writes. Keys of category schema.Status are max-registers and hold one entry.
 //
 // The stability vector records, per actor, the sequence up to which all writes are reflected in the store. It
 // determines which tombstones can be freed and which incoming writes are stale.

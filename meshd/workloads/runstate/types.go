@@ -15,7 +15,7 @@ type InstanceID struct {
 }
 
 // State is the condition of an instance as the helper reports it; the codes are those of
-// ipc.InstanceState.
+// runnerpb.InstanceState.
 type State uint8
 
 // States of an instance.

@@ -303,7 +303,7 @@ func actualOf(instance *runnerpb.Instance) (runstate.Actual, error) {
 	return actual, nil
 }
 
-// Do implements orchestrator.Helper.
+// Do implements workloads.Helper.
 func (c *Client) Do(action runstate.Action) bool {
 	if !c.link.Connected() || len(c.unsent)+len(c.statements) > 0 {
 		return false
