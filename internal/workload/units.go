@@ -3,11 +3,11 @@ package workload
 import (
 	"fmt"
 	"math"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
 
+	"colloid.net/internal/sizetext"
 	"colloid.net/internal/timetext"
 )
 
@@ -36,22 +36,14 @@ func parseDuration(text string) (uint32, bool) {
 	return uint32(d.Milliseconds()), ok && d.Milliseconds() <= math.MaxUint32
 }
 
-var sizePattern = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)([kmgt])i?b?$`)
-
-// parseSize converts a size such as 512M, 256Mi or 1.5gb to MiB, rounding up. As in Docker, all units are binary.
+// parseSize converts a size to MiB, rounding up.
 func parseSize(text string) (uint32, bool) {
-	match := sizePattern.FindStringSubmatch(strings.ToLower(text))
-	if match == nil {
+	const mebibyte = 1 << 20
+	bytes, ok := sizetext.Parse(text)
+	if !ok || bytes > math.MaxUint32*mebibyte {
 		return 0, false
 	}
-
-	value, err := strconv.ParseFloat(match[1], 64)
-	value = math.Ceil(math.Ldexp(value, 10*(strings.Index("kmgt", match[2])-1)))
-	if err != nil || value > math.MaxUint32 {
-		return 0, false
-	}
-
-	return uint32(value), true
+	return uint32((bytes + mebibyte - 1) / mebibyte), true
 }
 
 // formatUnits prints value in the largest unit that divides it.

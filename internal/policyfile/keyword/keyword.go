@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/sizetext"
 	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload/syntax"
 )
@@ -179,41 +180,16 @@ func short(d time.Duration) string {
 	return strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(d.String())
 }
 
-// sizeUnits are the successive powers of 1,024, as in workload files.
-var sizeUnits = []string{"kb", "mb", "gb", "tb"}
-
 // Size declares a keyword whose argument is a size from least to most bytes, inclusive. Every size but 0 needs a unit.
 func (t *Table) Size(name string, least, most int64, set func(bytes int64)) {
 	t.Value(name, func(value string) error {
-		bytes, ok := parseSize(value)
-		if !ok || bytes < least || bytes > most {
-			return fmt.Errorf("expected a size from %s to %s, in %s", formatSize(least), formatSize(most), oneOf(sizeUnits))
+		bytes, ok := sizetext.Parse(value)
+		if (!ok && value != "0") || bytes < least || bytes > most {
+			return fmt.Errorf("expected a size from %s to %s, in kb, mb, gb or tb", sizetext.Format(least), sizetext.Format(most))
 		}
 		set(bytes)
 		return nil
 	})
-}
-
-func parseSize(text string) (bytes int64, ok bool) {
-	for i, unit := range sizeUnits {
-		if digits, found := strings.CutSuffix(text, unit); found {
-			shift := 10 * (i + 1)
-			number, err := strconv.ParseUint(digits, 10, 63-shift)
-			return int64(number) << shift, err == nil
-		}
-	}
-	return 0, text == "0"
-}
-
-// formatSize uses the largest unit that represents a size exactly.
-func formatSize(bytes int64) string {
-	suffix := ""
-	for _, unit := range sizeUnits {
-		if bytes != 0 && bytes%1024 == 0 {
-			bytes, suffix = bytes/1024, unit
-		}
-	}
-	return strconv.FormatInt(bytes, 10) + suffix
 }
 
 // Number declares a keyword of t whose argument is a decimal number from least to most, inclusive.
