@@ -398,7 +398,7 @@ var mutants = []mutant{
 	},
 	{
 		name:  "sick-last-copy-is-set-aside",
-		file:  "meshd/volumes/synchronous/group.go",
+		file:  "meshd/volumes/synchronous/local_replica.go",
 		edits: []edit{{"g.local.Damaged && !g.triage.canRebuild()", "false"}},
 		suite: suite{"meshd/volumes/synchronous", "TestADamagedReplicaIsSetAsideOnly"},
 	},
@@ -471,7 +471,7 @@ var mutants = []mutant{
 	},
 	{
 		name:  "sick-restored-hosts-delete-their-replicas",
-		file:  "meshd/volumes/synchronous/group.go",
+		file:  "meshd/volumes/synchronous/local_replica.go",
 		edits: []edit{{"slices.ContainsFunc(members, isOwn)", "slices.ContainsFunc(members[:0], isOwn)"}},
 		suite: suite{"meshd/volumes/synchronous", "TestTheReplicaOfAFormerIdentity"},
 	},

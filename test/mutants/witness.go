@@ -118,7 +118,7 @@ var witnessMutants = []mutant{
 	},
 	{
 		name:  "casting-clone-claims",
-		file:  "meshd/volumes/synchronous/group.go",
+		file:  "meshd/volumes/synchronous/campaign.go",
 		edits: []edit{{"case g.local.CastingVote != nil && g.triage.isClone(g.self):", "case false:"}},
 		suite: suite{"meshd/volumes/synchronous", "TestACloneOfOneOfTwo"},
 	},
