@@ -172,9 +172,11 @@ fuzz: ## run each fuzz target for T (default 60s)
 
 .PHONY: lint
 lint: export GOGC := 400
-lint: ## run gofmt, vet, golangci-lint, a type check for arm64 and the architecture tests
+lint: ## run gofmt, shellcheck, vet, golangci-lint, a type check for arm64 and the architecture tests
+	@.ci/install .ci/packages-lint
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 		if [ -n "$$unformatted" ]; then echo "not formatted with gofmt:"; echo "$$unformatted"; exit 1; fi
+	shellcheck --severity=warning --exclude=SC2010 $$(git grep -n '^#!/.*sh$$' | sed -n 's/:1:#!.*//p')
 	$(GO) vet $(PACKAGES)
 	cd test/bench && $(GO) vet ./...
 	$(GO) test -tags= -ldflags= -run '^TestPlainBuild' ./meshd/daemon/reactor
