@@ -93,7 +93,7 @@ func joinRanges(ports []workload.Port) (joined []workload.Port) {
 		at := slices.IndexFunc(joined, func(r workload.Port) bool {
 			next := workload.Port{
 				Host: r.Host + r.Following + 1, Container: r.Container + r.Following + 1, Protocol: r.Protocol, Address: r.Address,
-				HostMode: r.HostMode, Wildcard: r.Wildcard,
+				HostMode: r.HostMode, Families: r.Families,
 			}
 			return r.Host != 0 && next == port
 		})

@@ -78,6 +78,9 @@ func (st *Step) inherit(stored Stored) {
 	}
 
 	spec.Inherit(old)
+	if st.Origin.isFile() {
+		spec.KeepBothFamilies(old)
+	}
 	spec.Accept(old.Accepted...)
 	if st.Recreates {
 		spec.Recreation++

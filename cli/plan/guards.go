@@ -57,6 +57,7 @@ var guards = []guard{
 	{code: CodeVIPTaken, level: LevelRefuse, concerns: isRedefined, check: checkVIPs},
 	{code: CodeGroupPort, level: LevelRefuse, concerns: isRedefined, check: checkGroupPorts},
 	{code: CodePortTaken, level: LevelRefuse, concerns: addsPort, check: checkPorts},
+	{code: CodePortFamilies, level: LevelRefuse, concerns: choosesFamilies, check: checkFamiliesAreKnown, sparesRestores: true},
 
 	{code: CodeFailoverLost, level: LevelAsk, concerns: isRedefined, check: checkFailover},
 	{code: CodeSourceNetwork, level: LevelAsk, concerns: isRedefined, check: checkSourceNetworks},

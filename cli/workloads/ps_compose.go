@@ -161,7 +161,7 @@ func (c *container) addDefinition(spec *workload.Spec) {
 			continue
 		}
 
-		address := cmp.Or(port.Address, netip.IPv4Unspecified())
+		address := cmp.Or(port.BoundTo(), netip.IPv4Unspecified())
 		protocol := map[workload.Protocol]string{workload.TCP: "tcp", workload.UDP: "udp"}[port.Protocol]
 		c.Publishers = append(c.Publishers, publisher{address.String(), port.Container, port.Host, protocol})
 		texts = append(texts, fmt.Sprintf("%s->%d/%s", netip.AddrPortFrom(address, port.Host), port.Container, protocol))

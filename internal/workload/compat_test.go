@@ -132,6 +132,7 @@ var rareSpecs = []string{
 		domainname example.org; dns_options ndots:2; tmpfs /t uid=1 gid=2 exec=false; volume data /v copy=false }`,
 	`spread app { image a; unset_env MODE; depends_on cache healthy required=false }`,
 	`stateful tv { image a; project tv; volume config /config subpath=a; dropped SYS_ADMIN; mount /nas/tv /tv share=/nas }`,
+	`spread dns { image a; port 0.0.0.0:53:53/udp }`,
 	`spread proxy { image a; port 443:8443; proxy_protocol true }`,
 	`stateful notes { image a; volume notes /notes.db file=true }`,
 }

@@ -13,7 +13,7 @@ func TestDockerStyleStatementsRoundTrip(t *testing.T) {
 		{"health tcp 1 interval=1m30s start_period=1.5s", "health tcp 1 interval=90s start_period=1500ms"},
 		{"env A=b=c", "env A b=c"}, {"env A ${X:-y z}", `env A "y z"`}, {"env discovery.type single-node"},
 		{"env A " + strings.Repeat("x", 300)}, {`command sh -c 'echo "${A}"; b'`, `command sh -c "echo \"\${A}\"; b"`},
-		{"port 127.0.0.1:81:80"}, {"port [::1]:53:53/udp"}, {"port [::]:81:80", "port 0.0.0.0:81:80"},
+		{"port 127.0.0.1:81:80"}, {"port [::1]:53:53/udp"}, {"port [::]:81:80"}, {"port 0.0.0.0:81:80"}, {"port *:81:80"},
 		{"shm_size 1gb"}, {"tmpfs /run"}, {"tmpfs /run size=8mb mode=755"}, {"workdir /srv"}, {"hostname a.b"},
 		{"ulimit nofile 10:20"}, {"ulimit memlock=-1", "ulimit memlock unlimited:unlimited"}, {"init true"},
 		{"stop_signal quit", "stop_signal SIGQUIT"}, {"stop_signal SIGRTMIN+3", "stop_signal 37"},

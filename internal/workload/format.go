@@ -114,7 +114,9 @@ func (s *Spec) networkLines(w *lineWriter) {
 		if s.Runtime == RuntimeProcess {
 			port.Host = 0
 		}
-		w.put("port", port.Words()...)
+		for _, line := range port.Lines() {
+			w.put("port", line.Words()...)
+		}
 	}
 
 	for _, vip := range s.VIPs {

@@ -143,10 +143,11 @@ func drawNetwork(t *rapid.T, s *Spec) {
 	protocol := rapid.SampledFrom([]Protocol{TCP, UDP})
 	port := rapid.Uint16Range(1, math.MaxUint16)
 	s.Ports = listOf(t, "ports", 3, rapid.Custom(func(t *rapid.T) Port {
-		p := Port{sometimes(t, "host", port), port.Draw(t, "container"), protocol.Draw(t, "protocol"), netip.Addr{}, 0, false, false, false}
+		p := Port{sometimes(t, "host", port), port.Draw(t, "container"), protocol.Draw(t, "protocol"), netip.Addr{}, 0, false, false, false, 0}
 		p.HostMode = p.Host != 0 && rapid.Bool().Draw(t, "mode=host")
 		if s.Runtime == RuntimeOCI && p.Host != 0 {
 			p.Following = rapid.Uint16Range(0, min(200, math.MaxUint16-max(p.Host, p.Container))).Draw(t, "following")
+			p.Families = Families(rapid.IntRange(0, int(BothFamilies)).Draw(t, "families"))
 		}
 		if s.Runtime == RuntimeProcess || s.Runtime == RuntimeWasm && p.Host == 0 {
 			p.Host = p.Container

@@ -15,7 +15,7 @@ func (s *Spec) ProxyPorts() (ports []Port) {
 
 		for _, number := range edgePorts {
 			if port.Collides(Port{Host: number}) {
-				ports = append(ports, Port{Host: number, Container: port.Container + number - port.Host})
+				ports = append(ports, Port{Host: number, Container: port.Container + number - port.Host, Families: port.Families})
 			}
 		}
 	}

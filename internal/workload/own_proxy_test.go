@@ -8,7 +8,7 @@ import (
 
 func TestProxyPorts(t *testing.T) {
 	for ports, want := range map[string]string{
-		"port 80:8080; port 0.0.0.0:443:8443; proxy_protocol true": "[80:8080 443:8443]",
+		"port 80:8080; port 0.0.0.0:443:8443; proxy_protocol true": "[80:8080 0.0.0.0:443:8443]",
 		"port 79-81:1079-1081":                         "[80:1080]",
 		"port 127.0.0.1:80:80; port 443:443/udp":       "[]",
 		"port 80:80 mode=host; port 443; port 8080:80": "[]",

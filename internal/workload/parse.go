@@ -175,8 +175,12 @@ func (r *blockReader) read(block *syntax.Statement) {
 	r.spec.completeIngress()
 	if r.spec.Runtime != RuntimeOCI {
 		for i := range r.spec.Ports {
-			if port := &r.spec.Ports[i]; port.Host == 0 {
+			port := &r.spec.Ports[i]
+			if port.Host == 0 {
 				port.Host = port.Container // it shares the host's network
+			}
+			if port.Families != 0 {
+				port.Families, port.Wildcard = 0, true // only the container network separates the IP versions
 			}
 		}
 	}

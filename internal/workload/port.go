@@ -21,7 +21,7 @@ func (s *Spec) EachPort() []Port {
 		for offset := range int(port.Following) + 1 {
 			single := port
 			single.Following = 0
-			single.Wildcard = false // it is the same socket either way
+			single.Wildcard, single.Families = false, port.Families%BothFamilies // all ways to write it have the same socket
 			single.Host += uint16(offset)
 			single.Container += uint16(offset)
 			ports = append(ports, single)
@@ -65,7 +65,7 @@ func (s *Spec) HostPortClash(other *Spec) (port Port, found bool) {
 	for _, own := range s.Ports {
 		for _, rival := range other.Ports {
 			if !s.IsOnEveryCell(own) && !other.IsOnEveryCell(rival) {
-				rival.Address = netip.Addr{} // placement reserves such a port on all addresses of the host
+				rival.Bind(netip.Addr{}) // placement reserves such a port on all addresses of the host
 			}
 			if own.Host != 0 && own.Collides(rival) {
 				return own, true
@@ -88,6 +88,10 @@ func readPort(r *blockReader, s *syntax.Statement) {
 		return port.HostMode
 	})
 
+	if r.spec.addFamily(port) {
+		return
+	}
+
 	r.place(s)
 	r.spec.Ports = append(r.spec.Ports, port)
 }
@@ -104,7 +108,8 @@ func parsePort(text string) (port Port, ok bool) {
 
 	host := text[:colon]
 	colon = strings.LastIndexByte(host, ':')
-	if colon >= 0 {
+	port.Wildcard = colon >= 0 && host[:colon] == "*"
+	if colon >= 0 && !port.Wildcard {
 		bound, err := netip.ParseAddrPort(host[:colon] + ":1") // this parser knows the brackets of IPv6
 		if err != nil {
 			return port, false
@@ -154,12 +159,11 @@ func (s *Spec) checkPortRanges(l *problems) {
 		total, PublishedPortsMax)
 }
 
-// Bind sets the host address of a port. An unspecified one stands for all addresses of both IP versions.
+// Bind is the inverse of [Port.BoundTo].
 func (p *Port) Bind(address netip.Addr) {
-	p.Wildcard = address.IsUnspecified()
-	p.Address = address
-	if p.Wildcard {
-		p.Address = netip.Addr{}
+	p.Address, p.Families = address, 0
+	if address.IsUnspecified() {
+		p.Address, p.Families = netip.Addr{}, FamilyOf(address)
 	}
 }
 
@@ -172,17 +176,22 @@ var databasePorts = map[uint16]string{
 // ExposedDatabase returns the kind of database that a container's port opens on every address although the operator has
 // not said so, or "".
 func (s *Spec) ExposedDatabase(port Port) string {
-	isDeliberate := port.Wildcard || port.Address.IsValid()
+	isDeliberate := port.Wildcard || port.Families != 0 || port.Address.IsValid()
 	if s.Runtime != RuntimeOCI || port.Host == 0 || isDeliberate {
 		return ""
 	}
 
-	return databasePorts[port.Container]
+	return port.Database()
 }
+
+// Database returns the kind of database that usually listens on the container's port, or "".
+func (p Port) Database() string { return databasePorts[p.Container] }
 
 // Collides reports whether the two ports cannot be used together.
 func (p Port) Collides(other Port) bool {
-	areBoundApart := p.Address.IsValid() && other.Address.IsValid() && p.Address != other.Address
+	// Two ports without an address collide even in different IP versions, because bpfd has one entry for both.
+	hasAddress := p.Address.IsValid() || other.Address.IsValid()
+	areBoundApart := hasAddress && !p.Covers(other) && !other.Covers(p)
 	if p.Protocol != other.Protocol || areBoundApart {
 		return false
 	}
@@ -203,8 +212,8 @@ func (p Port) Words() []string {
 // HostString returns the published side of a single port, as in 8080/tcp or [::1]:53/udp.
 func (p Port) HostString() string {
 	text := strconv.Itoa(int(p.Host))
-	if p.Address.IsValid() {
-		text = netip.AddrPortFrom(p.Address, p.Host).String()
+	if address := p.BoundTo(); address.IsValid() {
+		text = netip.AddrPortFrom(address, p.Host).String()
 	}
 	return text + cmp.Or(p.Protocol.suffix(), "/tcp")
 }
@@ -220,13 +229,13 @@ func (p Port) String() string {
 		text = p.rangeFrom(p.Host) + ":" + text
 	}
 
-	switch {
+	switch address := p.BoundTo(); {
 	case p.Wildcard && p.Host != 0:
-		return "0.0.0.0:" + text
-	case p.Address.Is6():
-		return "[" + p.Address.String() + "]:" + text
-	case p.Address.Is4():
-		return p.Address.String() + ":" + text
+		return "*:" + text
+	case address.Is6():
+		return "[" + address.String() + "]:" + text
+	case address.Is4():
+		return address.String() + ":" + text
 	}
 
 	return text

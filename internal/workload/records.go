@@ -13,8 +13,9 @@ type recordCodec struct {
 	decode func(r *reader, s *Spec)
 }
 
-// recordCodecs lists the critical records from type 0x90 on, in ascending order. Numbers are uvarints.
+// recordCodecs lists the critical records from type 0x89 on, in ascending order. Numbers are uvarints.
 var recordCodecs = []recordCodec{
+	{0x89, encodeFamilies, decodeFamilies},
 	numberRecord(0x90, func(s *Spec) *uint32 { return &s.Container.ShmMiB }),
 	textRecord(0x91, func(s *Spec) *string { return &s.Container.WorkDir }),
 	textRecord(0x92, func(s *Spec) *string { return &s.Container.Hostname }),
@@ -58,7 +59,10 @@ var recordCodecs = []recordCodec{
 	}, func(r *reader, s *Spec) {
 		if i := int(r.byte()); i < len(s.Ports) {
 			address, _ := netip.AddrFromSlice([]byte(r.remainder()))
-			s.Ports[i].Bind(address)
+			s.Ports[i].Wildcard = address.IsUnspecified()
+			if !address.IsUnspecified() {
+				s.Ports[i].Address = address
+			}
 		}
 	}},
 	textRecord(0xa0, func(s *Spec) *string { return &s.Group }),

@@ -48,8 +48,9 @@ type Port struct {
 	Address         netip.Addr // host address on which Host is published; the zero value means all
 	Following       uint16     // number of further ports in a range that begins at Host and at Container
 	HostMode        bool       // mode=host: published only where an instance runs
-	Wildcard        bool       // the operator wrote 0.0.0.0 or [::], and so knows that it is open on every address
+	Wildcard        bool       // *: open on every address on purpose, which is what 0.0.0.0 and [::] meant before Families
 	Auto            bool       // PORT:auto: a process listens on a port of its own, and runnerd relays Host to it
+	Families        Families   // the IP versions that the operator has named with 0.0.0.0 and [::]
 }
 
 // Modes of announcing a VIP to the external network.

@@ -176,6 +176,7 @@ func (s *Spec) checkPorts(l *problems) {
 	}
 
 	s.checkPortRanges(l)
+	s.checkFamilies(l)
 	s.checkProxyProtocol(l)
 	for i, port := range s.Ports {
 		if port.Protocol > UDP || port.Container == 0 {

@@ -84,7 +84,11 @@ var (
 
 	AlarmPortExposed = defineAlarm("port-exposed",
 		"A database's port is published on every address of the hosts, including public addresses.",
-		"Remove the published port, or bind it to 127.0.0.1. If the port is meant to be public, bind it to 0.0.0.0.")
+		"Remove the published port, or bind it to 127.0.0.1. If the port is meant to be public, bind it to both 0.0.0.0 and [::].")
+
+	AlarmPortBothFamilies = defineAlarm("port-both-families",
+		"A port that is bound to 0.0.0.0 or to [::] is open over both IPv4 and IPv6, because an earlier version deployed it.",
+		"Write the port twice, with 0.0.0.0 and with [::], and deploy. To close one IP version, then remove its line, and deploy again.")
 
 	AlarmPortPending = defineAlarm("port-pending",
 		"A port is not published yet, because another program has just released the port and may only be restarting.",

@@ -115,6 +115,9 @@ type Route struct {
 	// Probe tells whether the route answers. It is absent if the route is not probed, and in EdgeConfig.
 	Probe *RouteProbe `json:"probe,omitempty"`
 
+	// Families holds the workload.Families of an own proxy's port, if that port names its IP versions.
+	Families uint8 `json:"families,omitempty"`
+
 	// Gaps is present only in EdgeConfig.
 	Gaps RouteGaps `json:"gaps,omitzero"`
 	// Stops names the stopping instances of the project's other services. An edge reports each as withdrawn once the route has

@@ -209,8 +209,7 @@ func publishedTarget(running, desired *workload.Spec, port workload.Port) uint16
 	for _, old := range running.Ports {
 		isPublished := old.Host != 0
 		hasTarget := old.Protocol == port.Protocol && old.Container <= target && target <= old.Container+old.Following
-		onAllAddresses := !old.Address.IsValid()
-		isAsWide := onAllAddresses || old.Address == port.Address || port.Address.IsLoopback()
+		isAsWide := old.Covers(port) || port.Address.IsLoopback()
 		if isPublished && hasTarget && isAsWide {
 			return target
 		}

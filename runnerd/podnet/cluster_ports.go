@@ -37,7 +37,7 @@ func (p Publication) SortedPorts() []workload.Port {
 }
 
 func comparePorts(a, b workload.Port) int {
-	return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.Protocol, b.Protocol), a.Address.Compare(b.Address))
+	return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.Protocol, b.Protocol), a.BoundTo().Compare(b.BoundTo()))
 }
 
 // SkippedPort is a port of the Publication that this host does not publish.
@@ -190,9 +190,16 @@ func (n *Network) clusterRelay(port workload.Port) *relay {
 		n.options.Notices.Post("published ports reached their limit of "+limit,
 			"Let local clients connect to 127.0.0.1 instead of ::1.")
 	}
-	address := cmp.Or(clusternet.TranslatedAt(port.Address), netip.AddrFrom4([4]byte{127, 0, 0, 1}))
-	r.address.Store(&address)
+	r.address.Store(new(relayedTo(port)))
 	return r
+}
+
+// relayedTo returns the address at which the relay of a port reaches the kernel's translation.
+func relayedTo(port workload.Port) netip.Addr {
+	if port.Families == workload.IPv6 {
+		return clusternet.TranslatedAt(netip.IPv6Loopback())
+	}
+	return cmp.Or(clusternet.TranslatedAt(port.Address), netip.AddrFrom4([4]byte{127, 0, 0, 1}))
 }
 
 func (c *clusterPort) close() {

@@ -48,7 +48,7 @@ func (r *relay) hold(port workload.Port, target uint16) (*heldPort, error) {
 func (r *relay) bind(port workload.Port, portOf func(*net.TCPConn, []byte) uint16) (*heldPort, error) {
 	isShared := port.Host == resolverPort // the resolver has this port on the bridge's addresses
 	if port.Protocol != workload.UDP {
-		fd, err := bindTCP(port.Address, int(port.Host), isShared)
+		fd, err := bindTCP(port.BoundTo(), int(port.Host), isShared)
 		if err != nil {
 			return nil, err
 		}
@@ -62,33 +62,38 @@ func (r *relay) bind(port workload.Port, portOf func(*net.TCPConn, []byte) uint1
 		config.Control = setOption(unix.SO_REUSEPORT, 1)
 	}
 
-	address := fmt.Sprintf(":%d", port.Host)
-	if port.Address.IsValid() {
-		address = netip.AddrPortFrom(port.Address, port.Host).String()
+	// With the network "udp", package net binds an unspecified address in both IP versions.
+	network, address := "udp", fmt.Sprintf(":%d", port.Host)
+	switch bound := port.BoundTo(); {
+	case bound.Is4():
+		network, address = "udp4", netip.AddrPortFrom(bound, port.Host).String()
+	case bound.Is6():
+		network, address = "udp6", netip.AddrPortFrom(bound, port.Host).String()
 	}
 
-	socket, err := r.listen(config, "udp", address, portOf)
+	socket, err := r.listen(config, network, address, portOf)
 	return &heldPort{socket: socket}, err
 }
 
-// bindTCP returns a socket that is bound but does not listen, which package net cannot make. An invalid or unspecified
-// address stands for all addresses of both IP versions. isShared sets SO_REUSEPORT.
+// bindTCP returns a socket that is bound but does not listen, which package net cannot make. An invalid address stands for
+// all addresses of both IP versions. isShared sets SO_REUSEPORT.
 func bindTCP(address netip.Addr, port int, isShared bool) (fd int, err error) {
 	switch {
-	case !address.IsValid() || address.IsUnspecified():
-		fd, err = bindSocket(unix.AF_INET6, &unix.SockaddrInet6{Port: port}, isShared)
+	case !address.IsValid():
+		fd, err = bindSocket(unix.AF_INET6, &unix.SockaddrInet6{Port: port}, 0, isShared)
 		if errors.Is(err, unix.EAFNOSUPPORT) { // the kernel has no IPv6
-			return bindSocket(unix.AF_INET, &unix.SockaddrInet4{Port: port}, isShared)
+			return bindSocket(unix.AF_INET, &unix.SockaddrInet4{Port: port}, 0, isShared)
 		}
 		return fd, err
 	case address.Is4():
-		return bindSocket(unix.AF_INET, &unix.SockaddrInet4{Addr: address.As4(), Port: port}, isShared)
+		return bindSocket(unix.AF_INET, &unix.SockaddrInet4{Addr: address.As4(), Port: port}, 0, isShared)
 	}
 
-	return bindSocket(unix.AF_INET6, &unix.SockaddrInet6{Addr: address.As16(), Port: port}, isShared)
+	return bindSocket(unix.AF_INET6, &unix.SockaddrInet6{Addr: address.As16(), Port: port}, 1, isShared)
 }
 
-func bindSocket(family int, address unix.Sockaddr, isShared bool) (int, error) {
+// bindSocket sets IPV6_V6ONLY to v6Only if the family is IPv6.
+func bindSocket(family int, address unix.Sockaddr, v6Only int, isShared bool) (int, error) {
 	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return -1, err
@@ -96,7 +101,7 @@ func bindSocket(family int, address unix.Sockaddr, isShared bool) (int, error) {
 
 	err = setReuse(fd, true)
 	if err == nil && family == unix.AF_INET6 {
-		err = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 0)
+		err = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, v6Only)
 	}
 	if err == nil && isShared {
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)

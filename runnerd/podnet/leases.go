@@ -203,7 +203,8 @@ func parseLease(text string) (name string, l lease, err error) {
 func parsePort(word string) (port workload.Port, err error) {
 	word, port.HostMode = strings.CutSuffix(word, "+host")
 	word, address, _ := strings.Cut(word, "@")
-	port.Address, _ = netip.ParseAddr(address)
+	bound, _ := netip.ParseAddr(address) // the caller compares the text
+	port.Bind(bound)
 	_, err = fmt.Sscanf(word, "%d:%d/%d", &port.Host, &port.Container, &port.Protocol)
 	return port, err
 }
@@ -211,8 +212,8 @@ func parsePort(word string) (port workload.Port, err error) {
 // portText is the inverse of parsePort.
 func portText(port workload.Port) string {
 	text := fmt.Sprintf("%d:%d/%d", port.Host, port.Container, port.Protocol)
-	if port.Address.IsValid() {
-		text += "@" + port.Address.String()
+	if address := port.BoundTo(); address.IsValid() {
+		text += "@" + address.String()
 	}
 	if port.HostMode {
 		text += "+host"

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -109,7 +110,7 @@ func (r *relay) acquire(ctx context.Context, network string, client netip.Addr, 
 // listen opens a socket and relays its clients until it is closed. portOf returns the container's port for a TCP
 // connection, or for the control message of a datagram.
 func (r *relay) listen(config net.ListenConfig, network, address string, portOf func(*net.TCPConn, []byte) uint16) (io.Closer, error) {
-	if network == "udp" {
+	if strings.HasPrefix(network, "udp") {
 		conn, err := config.ListenPacket(context.Background(), network, address)
 		if err == nil {
 			go r.serveDatagrams(conn.(*net.UDPConn), portOf)

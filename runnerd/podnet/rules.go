@@ -183,14 +183,8 @@ func (r *rules) translation() {
 // publish translates the ports of containers in the given NAT chains, and marks the cluster's ports for bpfd.
 func (r *rules) publish(chains ...*nftables.Chain) {
 	var gate *nftables.Chain
-	var cluster []dnat.Frontend
-	for _, port := range r.clusterPorts {
-		cluster = append(cluster, dnat.Frontend{
-			Address: clusternet.TranslatedAt(port.Address), Port: port.Host, UDP: port.Protocol == workload.UDP,
-		})
-	}
-
 	for _, subnet := range r.subnets() {
+		cluster := r.clusterFrontends(workload.FamilyOf(subnet.Addr()))
 		b := dnat.Builder{Batch: r.Batch, Table: r.inet, IPv6: subnet.Addr().Is6()}
 		own := r.containerPorts(subnet)
 		for _, match := range b.Match("published", slices.AppendSeq(slices.Clone(cluster), maps.Keys(own))) {
@@ -212,10 +206,26 @@ func (r *rules) publish(chains ...*nftables.Chain) {
 		}
 	}
 
-	if len(cluster) > 0 {
+	if len(r.clusterPorts) > 0 {
 		r.refuseUnserved("unserved_from_cluster", nftables.ChainHookPrerouting)
 		r.refuseUnserved("unserved_from_host", nftables.ChainHookOutput)
 	}
+}
+
+// clusterFrontends returns the cluster's ports that the kernel translates in one IP version.
+func (r *rules) clusterFrontends(family workload.Families) (frontends []dnat.Frontend) {
+	for _, port := range r.clusterPorts {
+		address := clusternet.TranslatedAt(port.Address)
+		if !port.Families.Includes(family) {
+			address = relayedTo(port)
+		}
+
+		// A port without IPv6 has no clients there, but one without IPv4 still gets the relayed clients of ::1.
+		if port.Families != workload.IPv4 || family == workload.IPv4 {
+			frontends = append(frontends, dnat.Frontend{Address: address, Port: port.Host, UDP: port.Protocol == workload.UDP})
+		}
+	}
+	return frontends
 }
 
 // containerPorts returns the ports that containers hold themselves, with their addresses in subnet.
@@ -227,6 +237,10 @@ func (r *rules) containerPorts(subnet netip.Prefix) dnat.Table {
 			continue
 		}
 		for port := range s.published {
+			if !port.Families.Includes(workload.FamilyOf(subnet.Addr())) {
+				continue
+			}
+
 			frontend := dnat.Frontend{Address: port.Address, Port: port.Host, UDP: port.Protocol == workload.UDP}
 			table[frontend] = []netip.AddrPort{netip.AddrPortFrom(addressOf(subnet, l.number), port.Container)}
 		}

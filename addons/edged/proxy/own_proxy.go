@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/addons/edged/server"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
 )
@@ -33,7 +34,13 @@ func (p *Proxy) ownProxy(ctx context.Context, host string) *route {
 	if len(p.sites.Load().routesOf(host)) > 0 {
 		return nil
 	}
-	return (*p.table.Load())[api.ProxyHost(server.ArrivalOf(ctx).Local.Port())]
+
+	local := server.ArrivalOf(ctx).Local
+	r := (*p.table.Load())[api.ProxyHost(local.Port())]
+	if r == nil || !workload.Families(r.families.Load()).Includes(workload.FamilyOf(local.Addr())) {
+		return nil
+	}
+	return r
 }
 
 // IsForOwnProxy reports whether an own proxy serves the host of a request.

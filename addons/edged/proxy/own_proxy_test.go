@@ -15,6 +15,7 @@ import (
 	"github.com/pires/go-proxyproto"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -107,6 +108,19 @@ func TestContainerDoesNotLookLikeTheLAN(t *testing.T) {
 	for client, want := range map[string]string{"10.64.1.2:1": "198.19.255.1:1", "10.100.0.2:1": "10.100.0.2:1", "192.168.1.2:1": "192.168.1.2:1"} {
 		if got := r.visitorOf(&http.Request{RemoteAddr: client}).source.String(); got != want {
 			t.Errorf("%s appears as %s, want %s", client, got, want)
+		}
+	}
+}
+
+func TestOwnProxyGetsOnlyTheClientsOfItsFamily(t *testing.T) {
+	t.Parallel()
+	e := startEdge(t)
+	route := ownProxyOn(e.secure, startOwnProxy(t, false))
+	for families, isServed := range map[workload.Families]bool{workload.IPv4: true, workload.IPv6: false} {
+		route.Families = uint8(families)
+		e.set(route)
+		if got := e.getSecurely("other.test", "other.test"); strings.Contains(got, "own ") != isServed {
+			t.Errorf("with the families %d, an IPv4 client got %q", families, got)
 		}
 	}
 }

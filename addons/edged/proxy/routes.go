@@ -27,6 +27,7 @@ type route struct {
 	rules      atomic.Pointer[rules]
 	identity   atomic.Pointer[[]string]     // api.Route.IdentityHeaders, folded
 	senders    atomic.Pointer[[]netip.Addr] // api.Route.AllowedSenders
+	families   atomic.Uint32                // api.Route.Families
 	owner      atomic.Pointer[owner]
 	responses  [5]atomic.Uint64
 	waited     atomic.Int64 // for the headers of those responses, in microseconds
@@ -101,6 +102,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 
 		r.setIdentityHeaders(config.IdentityHeaders)
 		r.senders.Store(&config.AllowedSenders)
+		r.families.Store(uint32(config.Families))
 		r.owner.Store(p.owners[config.Workload])
 		if previous := r.rules.Load(); previous == nil || !maps.Equal(previous.source, config.Rules) {
 			r.rules.Store(parseRules(config.Rules))

@@ -45,7 +45,7 @@ func (c *Controller) listProxyRoutes() (routes []api.Route) {
 	for key, spec := range c.workloads.Exposed() {
 		for _, port := range spec.ProxyPorts() {
 			route := c.derivedRoute(api.RouteProxy, key, spec)
-			route.Host, route.Port = api.ProxyHost(port.Host), port.Container
+			route.Host, route.Port, route.Families = api.ProxyHost(port.Host), port.Container, uint8(port.Families)
 
 			isTaken := slices.ContainsFunc(routes, func(other api.Route) bool { return other.Host == route.Host })
 			if isTaken || c.network.HasLostPorts(route.Workload) || !c.sharesPort(port.Host) {

@@ -105,7 +105,8 @@ func (h History) missedRun(key string, add func(api.Alarm)) {
 	add(api.AlarmJobMissed.Critical(text, hint).ForWorkload(key))
 }
 
-// ExposedPorts warns about the databases that a workload opens to everyone. spec may be nil.
+// ExposedPorts warns about the databases that a workload opens to everyone, and about ports that are more open than
+// their lines say. spec may be nil.
 func ExposedPorts(key string, spec *workload.Spec, add func(api.Alarm)) {
 	if spec == nil {
 		return
@@ -115,8 +116,16 @@ func ExposedPorts(key string, spec *workload.Spec, add func(api.Alarm)) {
 		if database := spec.ExposedDatabase(port); database != "" {
 			text := fmt.Sprintf("%s: the port of %s is published on every address, as %s", schema.WorkloadName(key), database, port.HostString())
 			hint := fmt.Sprintf("Remove the published port, which other services do not need, or write 127.0.0.1:%s. "+
-				"If the port is meant to be public, write 0.0.0.0:%[1]s.", port)
+				"If the port is meant to be public, write both 0.0.0.0:%[1]s and [::]:%[1]s.", port)
 			add(api.AlarmPortExposed.Warning(text, hint).ForWorkload(key).ForItem(port.HostString()))
+		}
+
+		if port.Wildcard && spec.Runtime == workload.RuntimeOCI {
+			port.Wildcard = false
+			text := fmt.Sprintf("%s: port %s is open over both IPv4 and IPv6, because an earlier version deployed it",
+				schema.WorkloadName(key), port.HostString())
+			hint := fmt.Sprintf("Write both 0.0.0.0:%s and [::]:%[1]s, and deploy. To close one IP version, then remove its line.", port)
+			add(api.AlarmPortBothFamilies.Warning(text, hint).ForWorkload(key).ForItem(port.HostString()))
 		}
 	}
 }
