@@ -23,10 +23,6 @@ type identity struct {
 	isAbove   bool // the Compose file is in a parent of the working directory, where Colloid would not look
 }
 
-// composeCommands are the commands of Docker Compose that the CLI has with the same meaning, or refuses by itself.
-const composeCommands = "attach bridge build commit config cp create down exec export kill logs pause port ps publish pull push " +
-	"restart rm run scale start stats stop unpause up version wait watch"
-
 // otherComposeCommands has the remedies for the commands of Docker Compose whose names mean something else in the CLI.
 var otherComposeCommands = map[string]string{
 	"events":  "Use `colloid events`.",
@@ -67,6 +63,7 @@ func (r *router) compose(target engine.Flags, arguments []string) []step {
 		project = r.list.InDirectory(id.directory)
 	}
 
+	_, isSupported := composeFlags[command]
 	switch {
 	case project == nil && slices.Contains([]string{"up", "run", "create"}, command):
 		return r.refuseMentions("run", mentionsOf(r.environment, f, id))
@@ -74,15 +71,20 @@ func (r *router) compose(target engine.Flags, arguments []string) []step {
 		return r.unchanged()
 	case unknown != nil:
 		return refuse("project %s has moved to Colloid, which cannot take these flags: %v", project.Name, unknown)
-	case !slices.Contains(strings.Fields(composeCommands), command):
+	case !isSupported:
 		return refuse("project %s has moved to Colloid, which does not support docker compose %s\n  %s", project.Name, command,
 			cmp.Or(otherComposeCommands[command], "See `colloid --help`."))
 	}
-	return []step{composeStep(line, project, id)}
+
+	own, err := parseComposeCommand(command, line.Args()[1:])
+	if err != nil {
+		return refuse("docker compose %s: %v\n  Project %s has moved to Colloid. For Colloid's own flags, run `colloid` itself.", command, err, project.Name)
+	}
+	return []step{composeStep(line, own, project, id)}
 }
 
-// composeStep returns the step that runs a command of Docker Compose on a moved project.
-func composeStep(line commandLine, project *movedlist.Project, id identity) step {
+// composeStep returns the step that runs a command of Docker Compose on a moved project. own has the flags after the command.
+func composeStep(line, own commandLine, project *movedlist.Project, id identity) step {
 	flags := line.repeat("file", "project-name", "env-file", "project-directory", "profile", "ansi", "progress", "parallel",
 		"no-ansi", "compatibility", "dry-run", "all-resources", "verbose")
 	if id.isAbove {
@@ -96,22 +98,12 @@ func composeStep(line commandLine, project *movedlist.Project, id identity) step
 
 	run := toColloid{dialect: client.DialectCompose, arguments: slices.Concat([]string{command}, flags, arguments)}
 	switch {
-	case command == "down" && deletesVolumes(arguments):
+	case command == "down" && own.isSet("volumes"):
 		return withoutOldVolumes{run, project}
 	case command == "pull":
 		return pullInDocker{run, project}
 	}
 	return run
-}
-
-func deletesVolumes(arguments []string) bool {
-	down := commandLine{FlagSet: newFlags()}
-	down.SetInterspersed(true)
-	down.ParseErrorsAllowlist.UnknownFlags = true
-	addFlags(down.FlagSet, "v,volumes h,help")
-
-	_ = down.Parse(arguments) // the CLI reports it
-	return down.isSet("volumes")
 }
 
 // withoutOldVolumes runs a step only once Docker has none of a project's volumes. Until then, `docker compose down -v` may well

@@ -250,6 +250,12 @@ func TestComposeRoutes(t *testing.T) {
 		{"album", "docker compose delete", "refuse: does not support"},
 		{"album", "docker compose images", "refuse: colloid ps"},
 		{"album", "docker compose --new-flag up", "refuse: unknown flag"},
+		{"album", "docker compose logs db --file own.yaml", "refuse: unknown flag: --file"},
+		{"album", "docker compose logs --env-file=/root/.env", "refuse: unknown flag: --env-file"},
+		{"album", "docker compose ps -f own.yaml", "refuse: unknown shorthand flag"},
+		{"album", "docker compose up -d --allow-path /", "refuse: unknown flag: --allow-path"},
+		{"album", "docker compose exec --ssh=far db ls", "refuse: unknown flag: --ssh"},
+		{"album", "docker compose exec -T db tar --file x", "colloid exec -T db tar --file x"},
 	} {
 		t.Chdir(filepath.Join(top, row[0]))
 		expectRoute(t, album, row[1], row[2])
