@@ -246,6 +246,9 @@ func (h *host) makeParents(relative string, isOriginal bool) error {
 	if !isOriginal {
 		return nil
 	}
+	if err := restrictOriginals(project, relative); err != nil {
+		return err
+	}
 
 	// `git add .` must not commit an old database.
 	ignore := filepath.Join(originals, ".gitignore")
