@@ -61,8 +61,11 @@ func DescribeKeys(a *client.App, specs []*workload.Spec) (lines []string) {
 	}
 
 	key := fmt.Sprintf("a key for %s and any project named %s-*", specs[0].WrittenProject(), specs[0].Project)
-	if widened(trust.Operator{Role: trust.RoleDeploy}, specs).Role == trust.RoleAdmin {
+	switch wanted := widened(trust.Operator{Role: trust.RoleDeploy}, specs); {
+	case wanted.Role == trust.RoleAdmin:
 		key = "an admin's key, because no narrower key may deploy this project"
+	case len(wanted.Prefixes) > 1:
+		key += describePrefixes(wanted.Prefixes[1:])
 	}
 
 	if !a.Root {
@@ -73,6 +76,18 @@ func DescribeKeys(a *client.App, specs []*workload.Spec) (lines []string) {
 			"; until the next login, that account's docker commands need sudo")
 	}
 	return lines
+}
+
+// describePrefixes names what a key gets besides its project. A deploy key has a network or a volume only through a prefix.
+func describePrefixes(prefixes []string) string {
+	var names []string
+	for _, prefix := range prefixes {
+		if project, isProject := strings.CutSuffix(prefix, "-"); isProject {
+			names = append(names, project)
+		}
+		names = append(names, prefix+"*")
+	}
+	return "\n  The project has a network or a volume with another name, so that key can also deploy the projects " + strings.Join(names, ", ") + "."
 }
 
 // GrantKeys lets the host's accounts deploy the workloads of one project, and run commands in them. The error names the

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/cli/client"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 )
@@ -40,5 +41,17 @@ func TestRootGetsTheNarrowestKey(t *testing.T) {
 		if got := strings.Join(lines, "; "); got != row.want {
 			t.Errorf("%s:\n got: %s\nwant: %s", row.keys, got, row.want)
 		}
+	}
+}
+
+func TestThePlanNamesAllThatAKeyGets(t *testing.T) {
+	blocks, err := workload.Parse("test", []byte("spread shop-web { project shop; image web:1; network proxy }"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
+	if plan := strings.Join(DescribeKeys(a, []*workload.Spec{blocks[0].Spec}), "\n"); !strings.Contains(plan, "the projects proxy, proxy-*") {
+		t.Errorf("the plan is %q", plan)
 	}
 }
