@@ -12,7 +12,7 @@ import (
 
 var destructive = []volumepb.Operation{
 	volumepb.Operation_OPERATION_RESTORE, volumepb.Operation_OPERATION_IMPORT, volumepb.Operation_OPERATION_DISCARD,
-	volumepb.Operation_OPERATION_FILL, volumepb.Operation_OPERATION_UNFILL, volumepb.Operation_OPERATION_DELETE,
+	volumepb.Operation_OPERATION_PASS, volumepb.Operation_OPERATION_UNFILL, volumepb.Operation_OPERATION_DELETE,
 	volumepb.Operation_OPERATION_REPAIR, volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_CANCEL,
 }
 

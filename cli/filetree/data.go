@@ -54,12 +54,22 @@ func (e Entry) HasContent() bool {
 	return e.Info.Mode().IsRegular() && e.SameAs == "" && e.Info.Size() > 0
 }
 
-// Version identifies the content of one file on this machine until the next boot. The zero value means that it is unknown.
+// Version identifies one state of one entry on this machine until the next boot. The zero value means that it is unknown.
 type Version [16]byte
 
 // IsGone reports whether an error means that a listed file has been removed or replaced.
 func IsGone(err error) bool {
 	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, ErrChanged)
+}
+
+// changedOr returns ErrChanged in place of an error that shows that a file of another type has taken a name. Only for a link that leads
+// outside does os.Root return no Errno.
+func changedOr(err error) error {
+	errno, isErrno := errors.AsType[syscall.Errno](err)
+	if !isErrno || errno == syscall.ELOOP || errno == syscall.EINVAL || errno == syscall.ENXIO {
+		return ErrChanged
+	}
+	return err
 }
 
 type inode struct{ device, number uint64 }
@@ -77,7 +87,7 @@ func dataOf(file *os.File) (*Data, error) {
 		directory, d.top = filepath.Split(d.Root)
 	}
 
-	// An os.Root can only be opened by name, so List compares it with the admitted file. The dot keeps a pipe from being opened.
+	// An os.Root can only be opened by name, so Walk compares it with the admitted file. The dot keeps a pipe from being opened.
 	d.directory, err = os.OpenRoot(directory + string(filepath.Separator) + ".")
 	if err != nil {
 		return nil, err
@@ -120,35 +130,45 @@ func (p *Project) OpenData(directory string) (*Data, error) {
 	return d, nil
 }
 
-// List returns the entries in lexical order, beginning with the root. It follows no link. Sockets are left out, because they
-// mean nothing without their process.
-func (d *Data) List() ([]Entry, error) { return d.list(func(error) bool { return false }) }
+// Walk visits the root, and then each directory before its entries, which are in the order of their names. It follows no link. Sockets
+// are left out, because they mean nothing without their process.
+//
+// Its memory grows only with the hard links and the largest directories.
+func (d *Data) Walk(visit func(Entry) error) error {
+	return d.walkAll(func(error) bool { return false }, visit)
+}
 
-// ListLive is like List for a directory that may be in use. It leaves out the files that vanish meanwhile.
-func (d *Data) ListLive() ([]Entry, error) { return d.list(IsGone) }
+// WalkLive is like Walk for a directory that may be in use. It goes on without the entries that are gone, also if visit says so.
+func (d *Data) WalkLive(visit func(Entry) error) error { return d.walkAll(IsGone, visit) }
 
-func (d *Data) list(ignores func(error) bool) (entries []Entry, err error) {
-	// A directory may have been replaced since the last list.
+func (d *Data) walkAll(ignores func(error) bool, visit func(Entry) error) error {
+	// A directory may have been replaced since the last walk.
 	d.closeParent()
 	defer d.closeParent()
 
 	firstNames := map[inode]string{}
-	err = d.walk(".", ignores, func(e Entry) error {
-		fullName := filepath.Join(d.Root, e.Name)
+	return d.walk(".", ignores, func(e Entry) error {
 		if e.Info.Mode()&fs.ModeDevice != 0 {
-			return fmt.Errorf("%s is a device node, which a volume cannot store\n  Delete it, and let the service create it at its start.", fullName)
+			return fmt.Errorf("%s is a device node, which a volume cannot store\n  Delete it, and let the service create it at its start.",
+				filepath.Join(d.Root, e.Name))
 		}
 
-		if id, isShared := sharedInode(e.Info); isShared {
+		id, isShared := sharedInode(e.Info)
+		if isShared {
 			e.SameAs = firstNames[id]
-			firstNames[id] = cmp.Or(e.SameAs, e.Name)
 		}
 
-		entries = append(entries, e)
-		return refuseKeyFrom(fullName, e.Info, func() (*os.File, error) { return d.Open(e) })
+		err := visit(e)
+		if err == nil && isShared && e.SameAs == "" {
+			firstNames[id] = e.Name
+		}
+		return err
 	})
+}
 
-	return entries, err
+// RefuseKey returns an error if an entry holds a key of Colloid's, which must not be sent.
+func (d *Data) RefuseKey(e Entry) error {
+	return refuseKeyFrom(filepath.Join(d.Root, e.Name), e.Info, func() (*os.File, error) { return d.Open(e) })
 }
 
 // walk visits an entry and all below it. Unlike fs.WalkDir, it accepts names that are not UTF-8.
@@ -170,7 +190,7 @@ func (d *Data) walk(name string, ignores func(error) bool, visit func(Entry) err
 	case e.Info.Mode().Type() == fs.ModeSymlink:
 		e.Link, err = parent.root.Readlink(base)
 		if err != nil {
-			return err
+			return changedOr(err)
 		}
 	}
 
@@ -215,7 +235,7 @@ func (d *Data) parentOf(e Entry) (parent *openDirectory, base string, err error)
 
 	root, err := d.directory.OpenRoot(name + ".") // the dot keeps a pipe from being opened
 	if err != nil {
-		return nil, "", err
+		return nil, "", changedOr(err)
 	}
 	file, err := root.OpenFile(".", openFlags, 0)
 	if err != nil {
@@ -238,7 +258,7 @@ func (d *Data) closeParent() {
 // openFlags do not wait for a pipe that has taken the place of a file.
 const openFlags = os.O_RDONLY | syscall.O_NONBLOCK
 
-// Open opens a regular file or a directory that List has returned. It returns ErrChanged if another file has its name now.
+// Open opens a regular file or a directory that Walk has visited. It returns ErrChanged if another file has its name now.
 func (d *Data) Open(e Entry) (*os.File, error) {
 	parent, base, err := d.parentOf(e)
 	if err != nil {
@@ -247,7 +267,7 @@ func (d *Data) Open(e Entry) (*os.File, error) {
 
 	file, err := parent.root.OpenFile(base, openFlags, 0)
 	if err != nil {
-		return nil, err
+		return nil, changedOr(err)
 	}
 
 	// A new file can get the inode number of a deleted one.

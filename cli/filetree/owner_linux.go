@@ -50,6 +50,9 @@ func attributesOf(parent *os.File, entry string) (map[string]string, error) {
 	attributes := map[string]string{}
 	for name := range strings.FieldsFuncSeq(string(buffer[:size]), func(r rune) bool { return r == 0 }) {
 		size, err := unix.Lgetxattr(path, name, buffer)
+		if errors.Is(err, unix.ENODATA) { // it has just been removed
+			continue
+		}
 		if err != nil {
 			return nil, fmt.Errorf("read the extended attribute %q: %w", name, err)
 		}

@@ -2,7 +2,8 @@ package filetree
 
 import (
 	"crypto/sha256"
-	"fmt"
+	"encoding/binary"
+	"errors"
 	"io/fs"
 	"os"
 	"slices"
@@ -16,52 +17,60 @@ import (
 // network file systems come from elsewhere.
 var versionedFileSystems = []uint32{unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC}
 
-// Versions syncs the file systems of some entries, and then returns the Version of each. A file has one only if its last change
-// was before settled. That must be well in the past, because ctime is coarse, and is set when a write begins.
+// bootID is part of each Version. fdatasync does not save ctime, so a power cut can leave new content with an old time. Device numbers
+// can change too.
+var bootID = "/proc/sys/kernel/random/boot_id"
+
+// Versions returns a function that gives the entries of one walk their Versions, and that first syncs their file systems. An entry has a
+// Version only if its last change was before settled. That must be well in the past, because ctime is coarse, and is set when a write
+// begins.
 //
-// If a file that is read afterwards has the same Version later, it also has the same content.
-func (d *Data) Versions(entries []Entry, settled time.Time) []Version {
-	versions := make([]Version, len(entries))
+// If an entry that is read afterwards has the same Version later, it also has the same content and metadata.
+func (d *Data) Versions(settled time.Time) func(Entry) Version {
+	boot, _ := os.ReadFile(bootID) // nothing has a Version without it
+	isSynced := map[uint64]bool{}  // by device
 
-	// fdatasync does not save ctime, so a power cut can leave new content with an old time. Device numbers can change too.
-	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil {
-		return versions
-	}
-
-	isSynced := map[uint64]bool{} // by device
-	for i, e := range entries {
+	return func(e Entry) Version {
 		stat, ok := e.Info.Sys().(*syscall.Stat_t)
-		if !ok || !e.HasContent() || !ChangeTime(e.Info).Before(settled) {
-			continue
+		if !ok || len(boot) == 0 {
+			return Version{}
 		}
 
-		if _, isKnown := isSynced[stat.Dev]; !isKnown {
-			file, err := d.Open(e)
-			if err != nil {
-				continue
-			}
-
-			isSynced[stat.Dev] = syncFileSystem(file)
-			file.Close()
+		if _, isKnown := isSynced[stat.Dev]; !isKnown && (e.Info.IsDir() || e.Info.Mode().IsRegular()) {
+			isSynced[stat.Dev] = d.onVersioned(e, unix.Syncfs)
+		}
+		if !isSynced[stat.Dev] || !ChangeTime(e.Info).Before(settled) {
+			return Version{}
 		}
 
-		if isSynced[stat.Dev] {
-			hash := sha256.Sum256(fmt.Appendln(nil, string(boot), stat.Dev, stat.Ino, stat.Size, stat.Mtim, stat.Ctim))
-			versions[i] = Version(hash[:])
+		identity := append(make([]byte, 0, 128), boot...)
+		for _, number := range []int64{int64(stat.Dev), int64(stat.Ino), stat.Size, stat.Mtim.Nano(), stat.Ctim.Nano()} {
+			identity = binary.BigEndian.AppendUint64(identity, uint64(number))
 		}
+
+		hash := sha256.Sum256(identity)
+		return Version(hash[:])
 	}
-
-	return versions
 }
 
-// syncFileSystem reports whether every later change of a file on the same file system will update that file's ctime.
-func syncFileSystem(file *os.File) bool {
+// HasVersions reports whether the root's file system gives Versions.
+func (d *Data) HasVersions() bool {
+	return d.onVersioned(Entry{Name: ".", Info: d.admitted}, func(int) error { return nil })
+}
+
+// onVersioned reports whether an entry is on a file system that gives Versions, and a call with its descriptor has succeeded.
+func (d *Data) onVersioned(e Entry, call func(fd int) error) bool {
+	file, err := d.Open(e)
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+
 	var stat unix.Statfs_t
 	if unix.Fstatfs(int(file.Fd()), &stat) != nil || !slices.Contains(versionedFileSystems, uint32(stat.Type)) {
 		return false
 	}
-	return unix.Syncfs(int(file.Fd())) == nil
+	return call(int(file.Fd())) == nil
 }
 
 // ChangeTime returns when a file's content or metadata last changed. Outside Linux, it returns the modification time.
@@ -78,4 +87,20 @@ func DataSize(info fs.FileInfo) int64 {
 		return min(info.Size(), stat.Blocks*512)
 	}
 	return min(info.Size(), 4096) // the file is all holes, or lies in its inode
+}
+
+// SkipHole returns the first offset from a given one at which an open file may have data, or the file's size if only a hole is left.
+func SkipHole(file *os.File, info fs.FileInfo, offset int64) int64 {
+	if DataSize(info) == info.Size() {
+		return offset
+	}
+
+	next, err := file.Seek(offset, unix.SEEK_DATA)
+	switch {
+	case err == nil:
+		return max(next, offset)
+	case errors.Is(err, unix.ENXIO):
+		return info.Size()
+	}
+	return offset // the file system does not tell
 }

@@ -4,11 +4,20 @@ package filetree
 
 import (
 	"io/fs"
+	"os"
 	"time"
 )
 
-// Versions returns the zero Version for each entry, because only Linux promises that its times show every change.
-func (d *Data) Versions(entries []Entry, _ time.Time) []Version { return make([]Version, len(entries)) }
+// Versions gives each entry the zero Version, because only Linux promises that its times show every change.
+func (d *Data) Versions(time.Time) func(Entry) Version {
+	return func(Entry) Version { return Version{} }
+}
+
+// HasVersions returns false.
+func (d *Data) HasVersions() bool { return false }
+
+// SkipHole returns offset, so that holes are read as zeros.
+func SkipHole(_ *os.File, _ fs.FileInfo, offset int64) int64 { return offset }
 
 // ChangeTime returns a file's modification time.
 func ChangeTime(info fs.FileInfo) time.Time { return info.ModTime() }

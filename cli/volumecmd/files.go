@@ -94,7 +94,7 @@ func fillCommand(a *client.App) *cobra.Command {
 
 	command.Flags().BoolVar(&onlyCheck, "check", false, "only look for the path")
 	command.Flags().BoolVar(&onlyMeasure, "measure", false, "only print the size of the path")
-	command.Flags().BoolVar(&isEarly, "early", false, "send files in advance while the path is in use, and create no volume")
+	command.Flags().BoolVar(&isEarly, "early", false, "make one pass while the path is in use, and create no volume")
 	command.Flags().StringArrayVar(&f.Import.Allowed, "allow-path", nil, "sensitive path that the operator has confirmed")
 	command.Flags().Var(timetext.Flag(&timeout, client.DefaultTimeout), "timeout", client.TimeoutUsage)
 	return command

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"slices"
@@ -15,7 +14,6 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
-	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -63,7 +61,7 @@ func (f *Fill) IsMissing() bool {
 	if f.IsOnHost {
 		return f.Import.Host == "" && f.Import.StartEmpty
 	}
-	return f.err == nil && len(f.tree.entries) == 0
+	return f.err == nil && f.tree.data == nil
 }
 
 // Filler copies local directories into the volumes that lack them. Only volumed knows whether a volume exists, and it
@@ -72,7 +70,7 @@ type Filler struct {
 	App     *client.App
 	Timeout time.Duration // for a volume to become available, and for its replication; 0 waits forever
 	Pending []*Fill
-	IsLive  bool    // the directories are in use until CopyEarly has returned
+	IsLive  bool    // the directories are in use, and need early passes
 	Filled  []*Fill // those whose files it has copied
 }
 
@@ -219,7 +217,7 @@ func (f *Fill) compare(a *client.App, fingerprint []byte) {
 	case errors.Is(f.err, fs.ErrPermission) && len(fingerprint) > 0: // root has copied it, as in a move from Docker
 	case f.err != nil:
 		a.Talk("warning: %v; the volume keeps its data", f.err)
-	case f.tree.files() == 0 || bytes.Equal(fingerprint, f.tree.fingerprint):
+	case f.tree.size.files == 0 || bytes.Equal(fingerprint, f.tree.fingerprint):
 	case len(fingerprint) == 0:
 		a.Talk("warning: %s is NOT copied, because volume %s has data of its own\n"+
 			"  To send files, use `colloid cp`.", f.Directory, f.Volume)
@@ -234,44 +232,24 @@ func (c *Client) fill(f *Fill) error {
 	switch {
 	case f.IsOnHost:
 		return c.fillFromHost(f)
-	case c.isEarly && f.err == nil:
-		return c.copyEarly(f, f.tree.data)
 	case f.IsMissing() && f.IsFile && f.IsNew:
 		return c.fillEmpty(f)
 	}
 	return c.copyTree(f)
 }
 
-// copyTree copies the scanned files into a new volume, and waits until they are replicated.
+// copyTree makes a pass over the scanned directory.
 func (c *Client) copyTree(f *Fill) error {
 	if f.err != nil {
 		return f.err
 	}
-	if len(f.tree.entries) == 0 {
+	if f.tree.data == nil {
 		return fmt.Errorf("the volume waits for data, but the directory does not exist here\n"+
 			"  Create it, use `%s`, or go to a machine that has the files.", cmdline.Format("colloid volumes import %s FILE", c.Name))
 	}
 
-	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, f.tree.files(), volumeSize(f.tree.bytes))
-
-	p := f.tree.newPass()
-	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume, Data: f.tree.fingerprint}
-	reply, err := c.sendPass(request, "filling "+f.Volume, p, func(to io.Writer) error { return p.writeArchive(to, f.Volume) })
-	if err != nil {
-		return err
-	}
-
-	for _, note := range reply.Notes {
-		if note.Incomplete {
-			c.app.Talk("warning: volume %s: %s", f.Volume, output.Printable(note.Text))
-		}
-	}
-
-	if !c.isSynchronous() {
-		_, err = c.awaitCommit(reply)
-	}
-
-	return err
+	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, f.tree.size.files, volumeSize(f.tree.content))
+	return c.copyData(f, f.tree.data, f.tree.content)
 }
 
 // workloadsIn returns the workloads that use the volume's group.

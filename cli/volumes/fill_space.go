@@ -11,7 +11,6 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -21,7 +20,13 @@ const (
 	// groupOverhead is for the log and the journal of a new synchronous volume.
 	groupOverhead = 96 << 20
 	// changingAge is how recently a file must have changed to be expected to change again during a copy.
-	changingAge = 24 * time.Hour
+	changingAge = time.Hour
+
+	// A last pass takes about this long on a small server with an SSD.
+	passTime     = time.Second           // for each volume
+	fileTime     = 20 * time.Microsecond // for each file
+	compareRate  = 500 << 20             // bytes per second, for the files that may have changed
+	snapshotRate = 150 << 20             // bytes per second, for the first snapshot of a snapshot volume
 )
 
 // Storage says how a volume group is stored.
@@ -57,33 +62,7 @@ func StorageOf(users []*workload.Spec) (s Storage) {
 type treeSize struct {
 	files    uint64
 	bytes    uint64 // on a disk
-	changing uint64 // the part of bytes that has changed recently
-}
-
-// review says what a copy of the tree would change, and returns its size.
-func (t *localTree) review(say func(format string, arguments ...any)) treeSize {
-	for _, line := range t.warnings() {
-		say("%s", line)
-	}
-	return t.size()
-}
-
-func (t *localTree) size() treeSize {
-	size := treeSize{files: uint64(t.files())}
-	for _, e := range t.entries {
-		var bytes uint64
-		if e.Info.IsDir() {
-			bytes = blockSize
-		} else if e.HasContent() {
-			bytes = uint64(filetree.DataSize(e.Info)+blockSize-1) / blockSize * blockSize
-		}
-
-		size.bytes += bytes
-		if time.Since(filetree.ChangeTime(e.Info)) < changingAge {
-			size.changing += bytes
-		}
-	}
-	return size
+	changing uint64 // the part of bytes that a last pass is expected to read
 }
 
 // Space compares the directories that would fill volumes with the hosts' free space. All sizes are in bytes.
@@ -93,6 +72,8 @@ type Space struct {
 	Free         uint64 // for volumes on Host
 	// Host is the name of the host whose disk decides whether the volumes fit. It is "" if nothing is copied, or no host reports its space.
 	Host string
+	// LastPass is about how long the last passes take, if early passes come before them.
+	LastPass time.Duration
 
 	directories []string
 	overQuota   error
@@ -156,7 +137,7 @@ func (f *Filler) MeasureSpace(ctx context.Context, s *client.Session) (space Spa
 			continue
 		}
 
-		space.add(fill, size, cached, f.IsLive)
+		space.add(fill, size, cached)
 		replicas = max(replicas, fill.Storage.Replicas)
 		if c.Name == "" && fill.Storage.IsSynchronous && !newGroups[fill.Group] {
 			newGroups[fill.Group] = true
@@ -195,7 +176,7 @@ func (f *Fill) measure(ctx context.Context, s *client.Session) (treeSize, error)
 	return f.tree.review(s.App.TalkOnce), nil
 }
 
-func (s *Space) add(f *Fill, size treeSize, cached uint64, isLive bool) {
+func (s *Space) add(f *Fill, size treeSize, cached uint64) {
 	s.Files += size.files
 	s.Bytes += size.bytes
 	s.directories = append(s.directories, f.Directory)
@@ -205,15 +186,19 @@ func (s *Space) add(f *Fill, size treeSize, cached uint64, isLive bool) {
 	}
 
 	needed := size.bytes
-	if isLive {
-		needed += size.changing
-	}
 	if f.Storage.IsSynchronous {
 		needed += size.bytes / 32 // for ext4's own tables
 	} else {
 		needed += size.bytes // the owner of a snapshot volume stores both the files and their snapshot
+		s.LastPass += timeFor(size.bytes, snapshotRate)
 	}
+
 	s.Needed += needed - min(cached, needed)
+	s.LastPass += passTime + time.Duration(size.files)*fileTime + timeFor(size.changing, compareRate)
+}
+
+func timeFor(bytes, bytesPerSecond uint64) time.Duration {
+	return time.Duration(bytes*1000/bytesPerSecond) * time.Millisecond
 }
 
 // decidingHost returns the host with the least free space among the roomiest majority of some replicas, which is what a volume needs.

@@ -1,9 +1,7 @@
 package volumes
 
 import (
-	"archive/tar"
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -21,8 +19,6 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/trust"
-	"colloid.net/internal/workload"
-	"colloid.net/ipc/volumepb"
 )
 
 // A path of a host fills a volume in the same way as a local directory, except that the CLI of that host sends the files.
@@ -189,7 +185,7 @@ func (f *Fill) measureHere(say func(format string, arguments ...any)) (treeSize,
 		return treeSize{}, err
 	}
 
-	tree, err := listData(data)
+	tree, err := measureData(data)
 	if err != nil {
 		return treeSize{}, fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, err)
 	}
@@ -295,47 +291,23 @@ func (c *Client) fillFromHere(f *Fill) error {
 	if err != nil {
 		return err
 	}
-	if !c.isEarly {
-		f.tree, err = scanData(data)
-	}
-	if err != nil {
-		return fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, err)
-	}
-
-	// The volume may have moved during a long scan.
 	if err := c.await("its owner", func() (bool, error) { return c.Serving, nil }); err != nil {
 		return err
 	}
-	if c.isEarly {
-		return c.copyEarly(f, data)
+
+	// A count of the files would cost another walk, during which a moved project is down.
+	if !c.isEarly {
+		c.app.Talk("filling volume %s from %s", f.Volume, f.Directory)
 	}
-	return c.copyTree(f)
+	return c.copyData(f, data, 0)
 }
 
 // fillEmpty creates a volume as an empty directory, or as an empty file to which every user of the container may write.
 func (c *Client) fillEmpty(f *Fill) error {
-	headers := []*tar.Header{{Name: f.Volume, Typeflag: tar.TypeDir, Mode: 0o755, ModTime: time.Now()}}
-	if f.IsFile {
-		headers = append(headers, &tar.Header{Name: f.Volume + "/" + workload.SingleFile, Mode: 0o666, ModTime: time.Now()})
-	}
-
-	var content bytes.Buffer
-	archive := tar.NewWriter(&content)
-	for _, header := range headers {
-		if err := archive.WriteHeader(header); err != nil {
-			return err
-		}
-	}
-	if err := archive.Close(); err != nil {
-		return err
-	}
-
 	c.app.Talk("%s starts empty, in volume %s", f.Directory, f.Volume)
-	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume}
-	_, err := c.sendPass(request, "", &pass{localTree: &localTree{}}, func(to io.Writer) error {
-		_, err := content.WriteTo(to)
-		return err
-	})
+
+	p := newPass(c.ctx, f.Volume, false)
+	_, err := c.sendPass(p, "", 0, func() ([]byte, error) { return nil, p.sendEmpty(f.IsFile) })
 	return err
 }
 
@@ -366,7 +338,7 @@ func (f *Fill) MeasureHere(a *client.App) error {
 	return nil
 }
 
-// RunHere fills the volume from a path of this host, on behalf of the operator's CLI. With isEarly, it makes only early passes.
+// RunHere fills the volume from a path of this host, on behalf of the operator's CLI. With isEarly, it makes only an early pass.
 func (f *Fill) RunHere(ctx context.Context, a *client.App, timeout time.Duration, isEarly bool) error {
 	if _, err := f.typeHere(); err != nil {
 		return exit.Errorf(exit.Failed, "%w", err)

@@ -3,6 +3,7 @@ package volumes
 import (
 	"bytes"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 
@@ -84,12 +85,12 @@ func TestASwappedLinkLeadsNoReaderOut(t *testing.T) {
 		for _, path := range []string{blog, blog + "/uploads", blog + "/uploads/file"} {
 			var sent bytes.Buffer
 			if data, err := filetree.OpenHostData(path, "", true); err == nil {
-				if tree, err := scanData(data); err == nil {
-					tree.newPass().writeArchive(&sent, "imported")
-				}
+				changes, _ := changesOf(t, data)
+				sent.WriteString(changes)
 			}
 			if tree, err := scanTree(project, path); err == nil && tree.data != nil {
-				tree.newPass().writeArchive(&sent, "filled")
+				changes, _ := changesOf(t, tree.data)
+				sent.WriteString(changes)
 			}
 
 			content, _ := project.ReadFile(path)
@@ -113,8 +114,7 @@ func TestDataIsReadWhereItWasAdmitted(t *testing.T) {
 	os.Rename(uploads, uploads+".old")
 	os.Symlink(outside, uploads)
 
-	var sent bytes.Buffer
-	if err := tree.newPass().writeArchive(&sent, "data"); err != nil || !bytes.Contains(sent.Bytes(), []byte("picture")) {
-		t.Errorf("the archive lacks the admitted file: %v", err)
+	if changes, err := changesOf(t, tree.data); err != nil || !strings.Contains(changes, "picture") {
+		t.Errorf("the changes lack the admitted file: %v", err)
 	}
 }

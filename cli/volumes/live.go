@@ -36,7 +36,7 @@ func FingerprintOfHostPath(path string) ([]byte, error) {
 	}
 
 	tree, err := scanData(data)
-	if err != nil || tree.files() == 0 {
+	if err != nil || tree.size.files == 0 {
 		return nil, err
 	}
 	return tree.fingerprint, nil

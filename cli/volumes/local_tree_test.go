@@ -2,8 +2,9 @@ package volumes
 
 import (
 	"bytes"
+	"encoding/hex"
 	"errors"
-	"io"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,8 @@ import (
 	"time"
 
 	"colloid.net/cli/filetree"
+	"colloid.net/ipc/passes"
+	"colloid.net/ipc/volumepb"
 )
 
 func mustScan(t *testing.T, directory string, files map[string]string) *localTree {
@@ -29,20 +32,31 @@ func mustScan(t *testing.T, directory string, files map[string]string) *localTre
 	return tree
 }
 
-func TestArchiveOfChangingDirectoryFails(t *testing.T) {
-	for name, change := range map[string]func(file string) error{
-		"rewritten": func(file string) error { return os.Chtimes(file, time.Time{}, time.Now().Add(time.Hour)) },
-		"shortened": func(file string) error { return os.Truncate(file, 1) },
-		"extended":  func(file string) error { return os.Truncate(file, 100) },
-		"added":     func(file string) error { return os.WriteFile(file+"-wal", nil, 0o600) },
+// changesOf returns the changes of a last pass to an owner that has nothing yet.
+func changesOf(t *testing.T, data *filetree.Data) (string, error) {
+	var changes bytes.Buffer
+	p := newPass(t.Context(), "data", false)
+	p.pieces <- &volumepb.Reply{Index: passes.Record{Kind: passes.End}.Append(nil), IndexDone: true}
+	err := p.send(volumepb.NewConn(&changes), func() ([]byte, error) { return p.sendTree(data) })
+	return changes.String(), err
+}
+
+// Volumes have stored these fingerprints.
+func TestFingerprintsStayTheSame(t *testing.T) {
+	for count, want := range map[int]string{
+		2:  "ebeefd9f9198a90e3f7b2548ef53277fd3d505807212ac0c5d321905114e25fe",
+		65: "2e2bc18953d59b4e06bf0abc1f42ef8a8e2bfaa366819442cc74f03bbb336c9f",
 	} {
 		directory := t.TempDir()
-		tree := mustScan(t, directory, map[string]string{"db": "rows"})
-		if err := errors.Join(tree.newPass().writeArchive(io.Discard, "data"), change(filepath.Join(directory, "db"))); err != nil {
-			t.Fatal(err)
+		for i := range count {
+			name := fmt.Sprintf("%s/%02d", directory, i)
+			if err := errors.Join(os.WriteFile(name, nil, 0o600), os.Truncate(name, 1<<20), os.Chtimes(name, time.Time{}, time.Unix(7, 0))); err != nil {
+				t.Fatal(err)
+			}
 		}
-		if err := tree.newPass().writeArchive(io.Discard, "data"); !errors.Is(err, filetree.ErrChanged) {
-			t.Errorf("a file was %s: got %v", name, err)
+
+		if got := hex.EncodeToString(mustScan(t, directory, nil).fingerprint); got != want {
+			t.Errorf("%d files have the fingerprint %s, want %s", count, got, want)
 		}
 	}
 }
@@ -71,13 +85,13 @@ func TestDataHasNoCredentialsOfTheCheckout(t *testing.T) {
 
 	addRepository(".", "extraheader = hunter2")
 	addRepository("wiki", "bare = false")
-	var archive strings.Builder
+	var changes string
 	tree, err := scanTree(project, root+"/data")
 	if err == nil {
-		err = tree.newPass().writeArchive(&archive, "data")
+		changes, err = changesOf(t, tree.data)
 	}
-	if err != nil || strings.Contains(archive.String(), "hunter2") || !strings.Contains(archive.String(), "bare = false") {
-		t.Errorf("want only the wiki's repository in the archive: %v", err)
+	if err != nil || strings.Contains(changes, "hunter2") || !strings.Contains(changes, "bare = false") {
+		t.Errorf("want only the wiki's repository in the changes: %v", err)
 	}
 
 	addRepository("library", "extraheader = hunter2")

@@ -1,192 +1,222 @@
 package volumes
 
 import (
-	"archive/tar"
-	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/filetree"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/passes"
 	"colloid.net/ipc/volumepb"
 )
 
-// A pass sends a directory to a volume's owner, except for the files that the owner has cached from earlier passes. An early pass
-// runs while the directory is in use, and only adds to that cache. The last pass needs a directory that stands still, and creates
-// the volume. An interrupted pass of either kind leaves its whole files in the cache.
+// A pass makes a hidden tree on a volume's owner equal to a directory, and sends only what differs; see package passes. An early pass
+// runs while the directory is in use. The last pass needs a directory that stands still, and creates the volume. The next pass
+// continues one that was interrupted.
 
 const (
-	// earlyPassesMax limits the passes that catch up with the changes during the previous one.
-	earlyPassesMax = 3
-	// shortPass is the size of an early pass during which too little has changed to be worth another.
-	shortPass = 64 << 20
-
-	sendBufferSize = 256 << 10
+	// settleTime is how long an entry must have been unchanged to get a Version.
+	settleTime = time.Minute
+	// indexWindow is how many pieces of the index may be on their way.
+	indexWindow = 4
+	// keepAliveInterval keeps the owner waiting while a pass syncs, or reads files that have not changed.
+	keepAliveInterval = 10 * time.Second
 )
 
-// settleTime is how long a file must have been unchanged to be cached. Tests shorten it.
-var settleTime = time.Minute
-
-// pass is one transfer of a tree.
+// pass is one exchange of OPERATION_PASS.
 type pass struct {
-	*localTree
-	keys   []filetree.Version // of each entry
-	cached map[volumepb.CacheKey]bool
+	ctx     context.Context
+	volume  string
+	isEarly bool
+	settled time.Time // see filetree.Data.Versions
 
-	sent, total byteCounter // of content
+	pieces  chan *volumepb.Reply // of the index
+	index   *passes.Reader
+	changes *passes.Writer
+	block   []byte
+
+	covered, sent byteCounter // of content
 }
 
-func (t *localTree) newPass() *pass {
-	return &pass{localTree: t, keys: t.data.Versions(t.entries, time.Now().Add(-settleTime)), cached: map[volumepb.CacheKey]bool{}}
-}
-
-// keyOf returns the key of an entry, and reports whether it has one.
-func (p *pass) keyOf(entry int) (volumepb.CacheKey, bool) {
-	return volumepb.CacheKey(p.keys[entry]), p.keys[entry] != filetree.Version{}
-}
-
-// offer returns the keys of the files that may be cached.
-func (p *pass) offer() (keys []volumepb.CacheKey) {
-	for i := range p.keys {
-		if key, ok := p.keyOf(i); ok {
-			keys = append(keys, key)
-		}
+func newPass(ctx context.Context, volume string, isEarly bool) *pass {
+	return &pass{
+		ctx: ctx, volume: volume, isEarly: isEarly, settled: time.Now().Add(-settleTime),
+		pieces: make(chan *volumepb.Reply, indexWindow), block: make([]byte, passes.BlockSize),
 	}
-	return keys
 }
 
-// reused returns the bytes of the files that the owner has cached.
-func (p *pass) reused() (size uint64) {
-	for i, e := range p.entries {
-		if key, ok := p.keyOf(i); ok && p.cached[key] {
-			size += uint64(e.Info.Size())
-		}
-	}
-	return size
-}
-
-// writeEarly writes an archive with the files that the owner should cache and lacks, in the directory top.
-func (p *pass) writeEarly(to io.Writer, top string) error {
-	var missing []int
-	for i, e := range p.entries {
-		if key, ok := p.keyOf(i); ok && !p.cached[key] {
-			missing = append(missing, i)
-			p.total.Add(uint64(e.Info.Size()))
-		}
-	}
-
-	archive := tar.NewWriter(to)
-	for _, i := range missing {
-		if err := p.writeEarlyFile(archive, top, i); err != nil {
-			return err
-		}
-	}
-	return archive.Close()
-}
-
-// writeEarlyFile ignores changes. A file that changes while it is read gets another key, so nothing asks for what is sent here.
-func (p *pass) writeEarlyFile(archive *tar.Writer, top string, entry int) error {
-	e := p.entries[entry]
-	file, err := p.data.Open(e)
-	if filetree.IsGone(err) {
+// receive takes an intermediate reply of the owner. It never waits, and a compromised host cannot fill this machine's memory.
+func (p *pass) receive(r *volumepb.Reply) error {
+	if len(r.Index) == 0 && !r.IndexDone {
 		return nil
 	}
+
+	select {
+	case p.pieces <- r:
+		return nil
+	default:
+		return errors.New("the host has sent more of its index than it was asked for")
+	}
+}
+
+// send writes the changes. merge puts all entries of the source, and returns its fingerprint.
+func (p *pass) send(conn *volumepb.Conn, merge func() ([]byte, error)) error {
+	stream := keepAlive(conn)
+	defer stream.stop()
+
+	p.changes = passes.NewWriter(stream)
+	defer p.changes.Flush() //nolint:errcheck // after an error, the owner keeps what it can still get
+
+	if err := p.askForPieces(indexWindow); err != nil {
+		return err
+	}
+
+	p.index = passes.NewReader(&indexStream{pass: p})
+	p.index.Next()
+	fingerprint, err := merge()
 	if err != nil {
 		return err
 	}
-	defer file.Close()
 
-	hasChanged := func() bool {
-		info, err := file.Stat()
-		return err == nil && !filetree.ChangeTime(info).Equal(filetree.ChangeTime(e.Info))
+	if err := p.deleteBefore(nil); err != nil {
+		return err
 	}
-	if hasChanged() {
+	if err := p.changes.Write(passes.Record{Kind: passes.End, Data: fingerprint}); err != nil {
+		return err
+	}
+	return p.changes.Flush()
+}
+
+func (p *pass) askForPieces(count int) error {
+	for range count {
+		if err := p.changes.Write(passes.Record{Kind: passes.More}); err != nil {
+			return err
+		}
+	}
+	return p.changes.Flush()
+}
+
+// indexStream joins the pieces of the index, and asks for another one whenever it takes one.
+type indexStream struct {
+	*pass
+	rest   []byte
+	isDone bool
+}
+
+func (s *indexStream) Read(to []byte) (int, error) {
+	for len(s.rest) == 0 {
+		if s.isDone {
+			return 0, io.EOF
+		}
+
+		select {
+		case piece := <-s.pieces:
+			s.rest, s.isDone = piece.Index, piece.IndexDone
+		case <-s.ctx.Done():
+			return 0, s.ctx.Err()
+		}
+		if err := s.askForPieces(1); err != nil {
+			return 0, err
+		}
+	}
+
+	n := copy(to, s.rest)
+	s.rest = s.rest[n:]
+	return n, nil
+}
+
+// liveStream writes to a connection, and sends an empty message every keepAliveInterval.
+type liveStream struct {
+	mutex   sync.Mutex
+	conn    *volumepb.Conn
+	stopped chan struct{}
+	ticking sync.WaitGroup
+}
+
+func keepAlive(conn *volumepb.Conn) *liveStream {
+	s := &liveStream{conn: conn, stopped: make(chan struct{})}
+	s.ticking.Go(func() {
+		for ticks := time.Tick(keepAliveInterval); ; {
+			select {
+			case <-s.stopped:
+				return
+			case <-ticks:
+			}
+
+			s.mutex.Lock()
+			_ = conn.Send(&volumepb.Reply{}) // the next write reports a broken stream
+			s.mutex.Unlock()
+		}
+	})
+	return s
+}
+
+func (s *liveStream) Write(p []byte) (int, error) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+
+	return s.conn.Write(p)
+}
+
+func (s *liveStream) stop() {
+	close(s.stopped)
+	s.ticking.Wait()
+}
+
+// sendPass makes a pass with the volume's owner. total is the bytes of content, or 0 if they are unknown. For merge, see pass.send.
+func (c *Client) sendPass(p *pass, label string, total uint64, merge func() ([]byte, error)) (*volumepb.Reply, error) {
+	progress := c.app.NewProgress(label, 0)
+	defer progress.Clear()
+
+	var cancel func()
+	p.ctx, cancel = context.WithCancel(p.ctx)
+	defer cancel()
+
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_PASS, Volume: p.volume, Early: p.isEarly}
+	send := func(conn *volumepb.Conn) error { return p.send(conn, merge) }
+	return c.exchange(request, send, func(r *volumepb.Reply) error {
+		if stored := r.Cached[p.volume]; stored > 0 && !p.isEarly {
+			c.app.TalkOnce("volume %s already has %s from an earlier copy", p.volume, volumeSize(stored))
+		}
+
+		progress.Show(p.covered.Load(), total)
+		return p.receive(r)
+	})
+}
+
+// copyData makes one pass over a directory. After the last pass, it waits until the volume is replicated.
+func (c *Client) copyData(f *Fill, data *filetree.Data, total uint64) error {
+	p := newPass(c.ctx, f.Volume, c.isEarly)
+	reply, err := c.sendPass(p, "filling "+f.Volume, total, func() ([]byte, error) { return p.sendTree(data) })
+	if err != nil {
+		return err
+	}
+
+	if c.isEarly {
+		if sent := p.sent.Load(); sent > 0 {
+			c.app.Talk("copied %s of %s to volume %s in advance", volumeSize(sent), f.Directory, f.Volume)
+		}
 		return nil
 	}
 
-	key, _ := p.keyOf(entry)
-	header := &tar.Header{Name: fmt.Sprint(top, "/", entry), Mode: 0o600, Size: e.Info.Size(),
-		PAXRecords: map[string]string{volumepb.RecordCacheKey: key.String()}}
-	if err := archive.WriteHeader(header); err != nil {
-		return fmt.Errorf("send %q: %w", e.Name, err)
+	for _, note := range reply.Notes {
+		if note.Incomplete {
+			c.app.Talk("warning: volume %s: %s", f.Volume, output.Printable(note.Text))
+		}
 	}
-
-	content := io.MultiWriter(archive, &p.sent)
-	copied, err := p.copyN(content, file, header.Size)
-	if errors.Is(err, filetree.ErrChanged) && hasChanged() {
-		_, err = p.copyN(content, zeros{}, header.Size-copied)
+	if !c.isSynchronous() {
+		_, err = c.awaitCommit(reply)
 	}
 	return err
 }
 
-type zeros struct{}
-
-func (zeros) Read(p []byte) (int, error) {
-	clear(p)
-	return len(p), nil
-}
-
-// sendPass sends a request of OPERATION_FILL. It calls write for the archive once the owner has listed its cached files.
-func (c *Client) sendPass(request *volumepb.Request, label string, p *pass, write func(io.Writer) error) (*volumepb.Reply, error) {
-	progress := c.app.NewProgress(label, 0)
-	defer progress.Clear()
-
-	ctx, cancel := context.WithCancel(c.ctx)
-	defer cancel()
-
-	// The owner's list is confined to the offer, so that a compromised host cannot fill this machine's memory.
-	offer := p.offer()
-	for _, key := range offer {
-		p.cached[key] = false
-	}
-	noteCached := func(key volumepb.CacheKey) {
-		if _, isOffered := p.cached[key]; isOffered {
-			p.cached[key] = true
-		}
-	}
-
-	listed := make(chan struct{})
-	send := func(conn *volumepb.Conn) error {
-		if err := conn.SendKeys(offer); err != nil {
-			return err
-		}
-
-		select {
-		case <-listed:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-
-		buffer := bufio.NewWriterSize(conn, sendBufferSize)
-		err := write(buffer)
-		return cmp.Or(err, buffer.Flush()) // the owner also caches the files before an error
-	}
-
-	var isListed bool
-	return c.exchange(request, send, func(r *volumepb.Reply) error {
-		progress.Show(p.sent.Load(), p.total.Load())
-		if isListed {
-			return nil
-		}
-
-		err := r.EachKey(noteCached)
-		isListed = r.KeysDone
-		if isListed {
-			if reused := p.reused(); reused > 0 && !request.Early {
-				c.app.Talk("volume %s already has %s from an earlier copy", request.Volume, volumeSize(reused))
-			}
-			close(listed)
-		}
-		return err
-	})
-}
-
-// CopyEarly sends most files of the pending volumes while their directories are still in use, so that FillRemaining has little left
-// to send. It creates no volume. The workloads of a synchronous group are stopped meanwhile.
+// CopyEarly makes one early pass for each pending volume, so that FillRemaining has little left to send. It creates no volume. The
+// workloads of a synchronous group are stopped meanwhile.
 func (f *Filler) CopyEarly(ctx context.Context, s *client.Session) error {
 	for _, fill := range f.Pending {
 		if fill.IsMissing() || !fill.IsUsed {
@@ -224,33 +254,4 @@ func (c *Client) awaitGroup(group string) error {
 		return fmt.Errorf("volume %s cannot be filled yet: %w", group, obstacle)
 	}
 	return err
-}
-
-// copyEarly makes the early passes for one volume. Each lists the directory anew.
-func (c *Client) copyEarly(f *Fill, data *filetree.Data) error {
-	for range earlyPassesMax {
-		tree, err := listData(data)
-		if err != nil {
-			return err
-		}
-
-		p := tree.newPass()
-		if len(p.offer()) == 0 {
-			return nil
-		}
-
-		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume, Early: true}
-		if _, err := c.sendPass(request, "copying "+f.Directory, p, func(to io.Writer) error { return p.writeEarly(to, f.Volume) }); err != nil {
-			return err
-		}
-
-		sent := p.sent.Load()
-		if sent > 0 {
-			c.app.Talk("copied %s of %s to volume %s in advance", volumeSize(sent), f.Directory, f.Volume)
-		}
-		if sent < shortPass {
-			return nil
-		}
-	}
-	return nil
 }

@@ -1,163 +1,186 @@
 package volumes
 
 import (
-	"archive/tar"
 	"bytes"
-	"errors"
-	"io"
-	"maps"
+	"crypto/rand"
+	"fmt"
 	"os"
-	"path/filepath"
-	"strings"
+	"syscall"
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"colloid.net/cli/filetree"
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/passes"
 	"colloid.net/ipc/volumepb"
 )
 
-// testOwner stands in for a volume's owner. It has the content of each cached file.
-type testOwner map[volumepb.CacheKey]string
-
-// receive runs a pass, and returns the files of its archive by name, and the bytes of content that were sent.
-func (o testOwner) receive(t *testing.T, p *pass, write func(*pass, io.Writer, string) error) (map[string]string, uint64) {
-	t.Helper()
-	for _, key := range p.offer() {
-		_, p.cached[key] = o[key]
-	}
-
-	var sent bytes.Buffer
-	if err := write(p, &sent, "data"); err != nil {
-		t.Fatal(err)
-	}
-
-	files := map[string]string{}
-	archive := tar.NewReader(&sent)
-	for h, err := archive.Next(); err == nil; h, err = archive.Next() {
-		content, _ := io.ReadAll(archive)
-		key, hasKey := volumepb.ParseCacheKey(h.PAXRecords[volumepb.RecordCacheKey])
-		if h.PAXRecords[volumepb.RecordCachedSize] != "" {
-			content = []byte(o[key])
-		}
-		if hasKey {
-			o[key] = string(content)
-		}
-		if h.Typeflag == tar.TypeReg {
-			files[filepath.Base(h.Name)] = string(content)
-		}
-	}
-	return files, p.sent.Load()
+func randomBlocks(count int) []byte {
+	content := make([]byte, count*passes.BlockSize)
+	rand.Read(content)
+	return content
 }
 
-// settledPass returns a pass for which all present files are old enough.
-func settledPass(t *testing.T, directory string, files map[string]string) *pass {
-	t.Helper()
-	defer func(d time.Duration) { settleTime = d }(settleTime)
-	settleTime = 20 * time.Millisecond // two of the longest ticks of the kernel's clock
-
-	tree := mustScan(t, directory, files)
-	time.Sleep(settleTime)
-	return tree.newPass()
+func (f *copyFixture) writeAt(name string, data []byte, offset int64) {
+	f.Helper()
+	file, err := os.OpenFile(f.source+"/"+name, os.O_CREATE|os.O_WRONLY, 0o644)
+	f.must(err)
+	_, err = file.WriteAt(data, offset)
+	f.must(err, file.Close())
 }
 
-func versionedDirectory(t *testing.T) string {
-	directory := t.TempDir()
-	if len(settledPass(t, directory, map[string]string{"same": "unchanged"}).offer()) == 0 {
+func (f *copyFixture) expectSent(got uint64, blocks int, when string) {
+	f.Helper()
+	if got != uint64(blocks)*passes.BlockSize {
+		f.Errorf("%s, %d bytes are sent, want %d blocks", when, got, blocks)
+	}
+}
+
+func TestPassSendsOnlyTheBlocksThatDiffer(t *testing.T) {
+	f := newCopyFixture(t)
+	f.writeAt("database", randomBlocks(20), 0)
+	_, err := f.pass(passOptions{cutAfter: 8*passes.BlockSize + 1000})
+	if err == nil {
+		t.Fatal("a pass succeeds without its connection")
+	}
+	f.expectSent(f.mustPass(false), 12, "after an interruption")
+	f.expectSent(f.mustPass(false), 0, "without a change")
+
+	f.writeAt("database", []byte("a row"), 3*passes.BlockSize+7)
+	f.expectSent(f.mustPass(false), 1, "after a write")
+
+	_, _ = f.pass(passOptions{crashAfter: 1})
+	f.writeAt("database", []byte("a row"), 7)
+	f.expectSent(f.mustPass(true), 1, "after a crash")
+	f.expectCopy(f.root + "/data")
+}
+
+// The test would take many minutes otherwise.
+func TestPassReadsNoHole(t *testing.T) {
+	const size = 1 << 40
+	f := newCopyFixture(t)
+	f.writeAt("sparse", randomBlocks(1), size/2)
+	f.must(os.Truncate(f.source+"/sparse", size))
+	f.expectSent(f.mustPass(true), 1, "for a sparse file")
+
+	info, err := os.Stat(f.root + "/data/sparse")
+	if err != nil || info.Size() != size || filetree.DataSize(info) > 2*passes.BlockSize {
+		t.Errorf("got %v, %v", info, err)
+	}
+}
+
+func TestPassLeavesASettledFileAlone(t *testing.T) {
+	f := newCopyFixture(t)
+	f.writeAt("file", randomBlocks(1), 0)
+	if data, err := filetree.OpenHostData(f.source, "", true); err != nil || !data.HasVersions() {
 		t.Skip("needs a temporary directory on ext4, XFS, Btrfs or F2FS")
 	}
-	return directory
-}
 
-func TestLastPassSendsExactlyTheChangedFiles(t *testing.T) {
-	directory, owner := versionedDirectory(t), testOwner{}
-	path := func(name string) string { return filepath.Join(directory, name) }
-	mustScan(t, directory, map[string]string{"backdated": "old", "mapped": "old", "replaced": "old", "deleted": "old"})
-
-	// A store to a dirty page leaves the file's times alone.
-	file, _ := os.OpenFile(path("mapped"), os.O_RDWR, 0)
-	defer file.Close()
-	page, err := unix.Mmap(int(file.Fd()), 0, 3, unix.PROT_WRITE, unix.MAP_SHARED)
-	if err != nil {
-		t.Fatal(err)
+	changeTime := func() time.Time {
+		f.mustPass(false)
+		info, err := os.Stat(f.staged() + "/file")
+		f.must(err)
+		return filetree.ChangeTime(info)
 	}
-	defer unix.Munmap(page)
-	copy(page, "old")
-
-	owner.receive(t, settledPass(t, directory, nil), (*pass).writeEarly)
-
-	copy(page, "new")
-	before, _ := os.Stat(path("backdated"))
-	err = errors.Join(os.WriteFile(path("backdated"), []byte("new"), 0), os.Chtimes(path("backdated"), time.Time{}, before.ModTime()),
-		os.Remove(path("deleted")), os.Remove(path("replaced")), os.WriteFile(path("replaced"), []byte("new"), 0o600))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	files, sent := owner.receive(t, settledPass(t, directory, nil), (*pass).writeArchive)
-	want := map[string]string{"same": "unchanged", "backdated": "new", "mapped": "new", "replaced": "new"}
-	if !maps.Equal(files, want) || sent != 9 {
-		t.Errorf("got %v, of which %d bytes were sent; want %v and 9", files, sent, want)
+	if first, second := changeTime(), changeTime(); !first.Equal(second) {
+		t.Error("the second pass has touched the file")
 	}
 }
 
-// truncatingWriter empties a file once a part of it has been sent.
-type truncatingWriter struct {
-	io.Writer
-	path string
-}
+func TestPassNeverPatchesAFileWithAnotherName(t *testing.T) {
+	f := newCopyFixture(t)
+	content := randomBlocks(2)
+	f.writeAt("file", content, 0)
+	f.mustPass(false)
+	f.must(os.Link(f.staged()+"/file", f.root+"/elsewhere"))
 
-func (w truncatingWriter) Write(p []byte) (int, error) {
-	if len(p) == sendBufferSize {
-		_ = os.Truncate(w.path, 0)
-	}
-	return w.Writer.Write(p)
-}
-
-func TestEarlyPassIgnoresChanges(t *testing.T) {
-	directory, owner := versionedDirectory(t), testOwner{}
-	p := settledPass(t, directory, map[string]string{"deleted": "old", "rewritten": "old", "log": strings.Repeat("x", 3*sendBufferSize)})
-	if err := errors.Join(os.Remove(directory+"/deleted"), os.WriteFile(directory+"/rewritten", []byte("new"), 0)); err != nil {
-		t.Fatal(err)
-	}
-
-	owner.receive(t, p, func(p *pass, to io.Writer, top string) error {
-		return p.writeEarly(truncatingWriter{to, directory + "/log"}, top)
-	})
-
-	files, sent := owner.receive(t, settledPass(t, directory, nil), (*pass).writeArchive)
-	if want := map[string]string{"same": "unchanged", "rewritten": "new", "log": ""}; !maps.Equal(files, want) || sent != 3 {
-		t.Errorf("got %.20v, of which %d bytes were sent; want %v and 3", files, sent, want)
+	f.writeAt("file", []byte("new"), 0)
+	f.expectSent(f.mustPass(true), 1, "after a write")
+	f.expectCopy(f.root + "/data")
+	if other, err := os.ReadFile(f.root + "/elsewhere"); err != nil || !bytes.Equal(other, content) {
+		t.Errorf("the other name has changed: %v", err)
 	}
 }
 
-func TestLastPassNoticesAChangeOfAReusedFile(t *testing.T) {
-	directory := versionedDirectory(t)
-	p := settledPass(t, directory, nil)
-	p.cached[p.offer()[0]] = true
+// The file returns to a content that the index had before the pass.
+func TestPassAfterAnInterruptedTruncation(t *testing.T) {
+	f := newCopyFixture(t)
+	content := randomBlocks(1)
+	f.writeAt("file", content, 0)
+	f.mustPass(false)
 
-	path := directory + "/same"
-	if err := errors.Join(os.WriteFile(path, []byte("different"), 0), os.Chtimes(path, time.Time{}, p.entries[1].Info.ModTime())); err != nil {
-		t.Fatal(err)
-	}
-	if err := p.writeArchive(io.Discard, "data"); !errors.Is(err, filetree.ErrChanged) {
-		t.Errorf("got %v", err)
-	}
+	f.must(os.Truncate(f.source+"/file", 5000))
+	_, _ = f.pass(passOptions{cutAfter: 4000})
+	f.writeAt("file", content, 0)
+	f.expectSent(f.mustPass(true), 1, "after the truncation")
+	f.expectCopy(f.root + "/data")
 }
 
-func TestNothingIsCachedIfItsTimesProveNothing(t *testing.T) {
-	if keys := mustScan(t, t.TempDir(), map[string]string{"young": "text"}).newPass().offer(); len(keys) > 0 {
-		t.Error("a file that has just changed is cached")
+// A block has reached the disk, but no change of metadata that was not synced.
+func TestPassAfterAPowerCut(t *testing.T) {
+	testenv.Needs(t, testenv.BlockDevices)
+	f := newCopyFixture(t)
+	content := randomBlocks(20)
+	f.writeAt("file", content, 0)
+	f.mustPass(false)
+
+	f.writeAt("file", randomBlocks(20), 0)
+	_, _ = f.pass(passOptions{crashAfter: 15})
+	f.cutPower(true)
+	f.writeAt("file", content, 0)
+	f.mustPass(true)
+	f.expectCopy(f.root + "/data")
+}
+
+func TestIndexOfManyPieces(t *testing.T) {
+	testenv.Full(t)
+	f := newCopyFixture(t)
+	for i := range 2 * indexWindow * passes.PieceSize / 250 {
+		f.must(os.Symlink("target", fmt.Sprintf("%s/%0250d", f.source, i)))
 	}
 
-	var stat unix.Statfs_t
-	directory, err := os.MkdirTemp("/dev/shm", "colloid-")
-	defer os.RemoveAll(directory)
-	if err != nil || unix.Statfs(directory, &stat) != nil || stat.Type != unix.TMPFS_MAGIC {
-		return
+	f.mustPass(false)
+	f.must(os.Remove(fmt.Sprintf("%s/%0250d", f.source, 7000)))
+	f.mustPass(true)
+	f.expectCopy(f.root + "/data")
+}
+
+func TestHostCannotFloodAPass(t *testing.T) {
+	p := newPass(t.Context(), "data", true)
+	for range indexWindow + 1 {
+		if p.receive(&volumepb.Reply{Index: []byte{1}}) != nil {
+			return
+		}
 	}
-	if keys := settledPass(t, directory, map[string]string{"old": "text"}).offer(); len(keys) > 0 {
-		t.Error("a file on tmpfs is cached")
+	t.Error("the pass takes more pieces than it has asked for")
+}
+
+// BenchmarkPass gives the CPU time of the CLI and the owner together, for each file and for each MiB.
+func BenchmarkPass(b *testing.B) {
+	const files, mebibytes = 20_000, 256
+	measure := func(f *copyFixture, isLast bool, count int, unit string) {
+		var before, after syscall.Rusage
+		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &before)
+		f.mustPass(isLast)
+		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &after)
+
+		spent := after.Utime.Nano() + after.Stime.Nano() - before.Utime.Nano() - before.Stime.Nano()
+		b.ReportMetric(float64(spent)/1000/float64(count), unit)
+	}
+
+	for b.Loop() {
+		f := newCopyFixture(b)
+		for i := range files {
+			f.must(os.MkdirAll(fmt.Sprintf("%s/%d", f.source, i/100), 0o755))
+			f.writeAt(fmt.Sprintf("%d/%d", i/100, i), randomBlocks(1)[:8192], 0)
+		}
+		measure(f, false, files, "µs/new-file")
+		measure(f, true, files, "µs/unchanged-file")
+
+		f = newCopyFixture(b)
+		f.writeAt("database", randomBlocks(mebibytes*16), 0)
+		measure(f, false, mebibytes, "µs/new-MiB")
+		f.writeAt("database", []byte("a row"), 0)
+		measure(f, true, mebibytes, "µs/compared-MiB")
 	}
 }

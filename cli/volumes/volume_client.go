@@ -40,7 +40,7 @@ type Client struct {
 	joinsTransfer bool   // the volume need not be mounted if its owner is filling it from a backup
 	needsNoSpace  bool   // the volume need not be mounted if its disks are full
 	isDelegate    bool   // the operator's CLI has started this one, and signs for it
-	isEarly       bool   // a fill makes only early passes
+	isEarly       bool   // a fill makes only an early pass
 }
 
 func (c *Client) refresh() (err error) {

@@ -96,10 +96,10 @@ const (
 	Operation_OPERATION_SCRUB    Operation = 10
 	Operation_OPERATION_DISCARD  Operation = 11 // deletes a branch
 	Operation_OPERATION_LIST     Operation = 43 // returns the volumes that exist in the group
-	// Adds a volume that does not exist. The sender lists the keys of its files, and the owner answers with those that it has cached;
-	// see CacheKey. An archive of the volume follows, as for IMPORT.
-	Operation_OPERATION_FILL       Operation = 44
-	Operation_OPERATION_UNFILL     Operation = 45 // deletes one volume of the group, so that FILL can add it again
+	Operation_OPERATION_FILL     Operation = 44 // is refused; earlier versions sent it in place of PASS
+	Operation_OPERATION_UNFILL   Operation = 45 // deletes one volume of the group, so that PASS can add it again
+	// Makes one pass of a first copy; see package passes. The changes follow as for IMPORT. The last pass adds the volume.
+	Operation_OPERATION_PASS       Operation = 46
 	Operation_OPERATION_DELETE     Operation = 60 // deletes a snapshot
 	Operation_OPERATION_CHECK      Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the reply
 	Operation_OPERATION_REPAIR     Operation = 62 // like CHECK, but stops the instances, takes a snapshot and repairs the volume
@@ -137,6 +137,7 @@ var (
 		43:  "OPERATION_LIST",
 		44:  "OPERATION_FILL",
 		45:  "OPERATION_UNFILL",
+		46:  "OPERATION_PASS",
 		60:  "OPERATION_DELETE",
 		61:  "OPERATION_CHECK",
 		62:  "OPERATION_REPAIR",
@@ -169,6 +170,7 @@ var (
 		"OPERATION_LIST":         43,
 		"OPERATION_FILL":         44,
 		"OPERATION_UNFILL":       45,
+		"OPERATION_PASS":         46,
 		"OPERATION_DELETE":       60,
 		"OPERATION_CHECK":        61,
 		"OPERATION_REPAIR":       62,
@@ -2149,7 +2151,7 @@ type Request struct {
 	Automatic   bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`      // SNAPSHOT: retain it like a scheduled one
 	Stop        bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
 	Synchronous bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"` // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
-	// FILL, UNFILL: its name; for FILL, data holds a fingerprint of its source, which LIST returns. RESTORE: the only one to restore, if any.
+	// PASS, UNFILL: its name. RESTORE: the only one to restore, if any.
 	Volume string `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`
 	Usage  bool   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
 	NoUndo bool   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR, RESTORE: do not save the present data
@@ -2186,7 +2188,7 @@ type Request struct {
 	// RESTORE: fill the lost blocks of a synchronous volume's snapshot with zeros. EXPORT: first read all blocks, and leave out the
 	// files that use lost ones.
 	AcceptDamage  bool `protobuf:"varint,101,opt,name=accept_damage,json=acceptDamage,proto3" json:"accept_damage,omitempty"`
-	Early         bool `protobuf:"varint,130,opt,name=early,proto3" json:"early,omitempty"` // FILL: only cache the files, and add no volume
+	Early         bool `protobuf:"varint,130,opt,name=early,proto3" json:"early,omitempty"` // PASS: it is not the last, and adds no volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2504,9 +2506,11 @@ type Reply struct {
 	Resumable     bool              `protobuf:"varint,125,opt,name=resumable,proto3" json:"resumable,omitempty"`                                                                     // a transfer was interrupted, and repeating the request continues it
 	Readable      string            `protobuf:"bytes,90,opt,name=readable,proto3" json:"readable,omitempty"`                                                                         // see Connect
 	Lineage       *Lineage          `protobuf:"bytes,126,opt,name=lineage,proto3" json:"lineage,omitempty"`                                                                          // from the owner of a synchronous volume, together with its snapshots
-	Keys          []byte            `protobuf:"bytes,130,opt,name=keys,proto3" json:"keys,omitempty"`                                                                                // FILL: a part of a list of CacheKeys
-	KeysDone      bool              `protobuf:"varint,131,opt,name=keys_done,json=keysDone,proto3" json:"keys_done,omitempty"`                                                       // FILL: that list is complete
-	Cached        map[string]uint64 `protobuf:"bytes,132,rep,name=cached,proto3" json:"cached,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // LIST: by volume, the bytes that unfinished fills have cached
+	Keys          []byte            `protobuf:"bytes,130,opt,name=keys,proto3" json:"keys,omitempty"`                                                                                // no longer used
+	KeysDone      bool              `protobuf:"varint,131,opt,name=keys_done,json=keysDone,proto3" json:"keys_done,omitempty"`                                                       // no longer used
+	Cached        map[string]uint64 `protobuf:"bytes,132,rep,name=cached,proto3" json:"cached,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // LIST, and the first reply of PASS: by volume, the bytes that earlier passes have stored
+	Index         []byte            `protobuf:"bytes,133,opt,name=index,proto3" json:"index,omitempty"`                                                                              // PASS: the next piece of the index
+	IndexDone     bool              `protobuf:"varint,134,opt,name=index_done,json=indexDone,proto3" json:"index_done,omitempty"`                                                    // PASS: it is the last piece
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2784,6 +2788,20 @@ func (x *Reply) GetCached() map[string]uint64 {
 		return x.Cached
 	}
 	return nil
+}
+
+func (x *Reply) GetIndex() []byte {
+	if x != nil {
+		return x.Index
+	}
+	return nil
+}
+
+func (x *Reply) GetIndexDone() bool {
+	if x != nil {
+		return x.IndexDone
+	}
+	return false
 }
 
 // Lineage lists the snapshots from which a synchronous volume's data descends, by their serial numbers.
@@ -3257,7 +3275,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x06is_new\x18~ \x01(\bR\x05isNew\x12\x1a\n" +
 	"\breserved\x18d \x01(\x04R\breserved\x12#\n" +
 	"\raccept_damage\x18e \x01(\bR\facceptDamage\x12\x15\n" +
-	"\x05early\x18\x82\x01 \x01(\bR\x05early\"\xe7\t\n" +
+	"\x05early\x18\x82\x01 \x01(\bR\x05early\"\x9e\n" +
+	"\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -3297,7 +3316,10 @@ const file_volume_proto_rawDesc = "" +
 	"\alineage\x18~ \x01(\v2\x17.colloid.volume.LineageR\alineage\x12\x13\n" +
 	"\x04keys\x18\x82\x01 \x01(\fR\x04keys\x12\x1c\n" +
 	"\tkeys_done\x18\x83\x01 \x01(\bR\bkeysDone\x12:\n" +
-	"\x06cached\x18\x84\x01 \x03(\v2!.colloid.volume.Reply.CachedEntryR\x06cached\x1a:\n" +
+	"\x06cached\x18\x84\x01 \x03(\v2!.colloid.volume.Reply.CachedEntryR\x06cached\x12\x15\n" +
+	"\x05index\x18\x85\x01 \x01(\fR\x05index\x12\x1e\n" +
+	"\n" +
+	"index_done\x18\x86\x01 \x01(\bR\tindexDone\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a9\n" +
@@ -3330,7 +3352,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\xb4\x05\n" +
+	"\vROLE_DELETE\x10\x05*\xc8\x05\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -3347,7 +3369,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x11OPERATION_DISCARD\x10\v\x12\x12\n" +
 	"\x0eOPERATION_LIST\x10+\x12\x12\n" +
 	"\x0eOPERATION_FILL\x10,\x12\x14\n" +
-	"\x10OPERATION_UNFILL\x10-\x12\x14\n" +
+	"\x10OPERATION_UNFILL\x10-\x12\x12\n" +
+	"\x0eOPERATION_PASS\x10.\x12\x14\n" +
 	"\x10OPERATION_DELETE\x10<\x12\x13\n" +
 	"\x0fOPERATION_CHECK\x10=\x12\x14\n" +
 	"\x10OPERATION_REPAIR\x10>\x12\x13\n" +

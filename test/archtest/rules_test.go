@@ -27,7 +27,7 @@ var layers = [][]string{
 	{"internal/control/protocol"},
 	{"internal/control/fsm"},
 	{"ipc/fence", "ipc/volumepb", "ipc/blockpb", "volumed/holder"},
-	{"ipc/blocks", "internal/retention", "internal/livedir"},
+	{"ipc/blocks", "ipc/passes", "internal/retention", "internal/livedir"},
 	{"internal/policyfile/edge", "internal/policyfile/applied"},
 	{"meshd/clock"},
 	{"meshd/mesh/wire"},

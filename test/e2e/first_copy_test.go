@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-	"time"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
@@ -35,7 +34,6 @@ func TestFirstCopyContinuesAfterAnInterruption(t *testing.T) {
 		hosts.write(kind+"/compose.yaml", fmt.Sprintf(dataProject, hosts.n.in("idle:1"), "", kind))
 		hosts.shell("cd " + kind + "/data; chown 1234:5678 01; chmod 400 01; ln 02 link")
 	}
-	time.Sleep(time.Minute) // younger files are always sent
 
 	var running sync.WaitGroup
 	for _, kind := range kinds {
@@ -59,8 +57,8 @@ func TestFirstCopyContinuesAfterAnInterruption(t *testing.T) {
 	running.Wait()
 
 	for _, cell := range hosts.n.Cells {
-		if caches, _ := filepath.Glob(cell.Directory + "/*/groups/*/live/.cache.*"); len(caches) > 0 {
-			t.Errorf("%v are left", caches)
+		if stages, _ := filepath.Glob(cell.Directory + "/*/groups/*/live/.cache.*"); len(stages) > 0 {
+			t.Errorf("%v are left", stages)
 		}
 	}
 }

@@ -43,27 +43,35 @@ func upload(conn *volumepb.Conn) io.ReadCloser {
 
 // unpack is like Receive for any archive.
 func unpack(archive io.Reader, tree string, reserve int64) (note string, err error) {
-	return unpackWith(archive, func(archive io.Reader, dropped func(string)) error {
-		return filesnapshot.Import(archive, tree, reserve, dropped)
-	})
-}
-
-func unpackWith(archive io.Reader, extract func(archive io.Reader, dropped func(path string)) error) (note string, err error) {
-	dropped := 0
-	err = extract(archive, func(path string) {
-		dropped++
-		note = fmt.Sprintf("the setuid or setgid bits, privileged attributes or ACLs of %d files, including %.200q",
-			dropped, path)
-	})
+	var dropped droppedAttributes
+	err = filesnapshot.Import(archive, tree, reserve, dropped.add)
 	if err != nil {
 		return "", err
 	}
 
 	_, err = io.Copy(io.Discard, archive) // the sender confirms that it read all of its input
 	if err != nil {
-		return note, fmt.Errorf("read the end of the archive: %w", err)
+		return dropped.note(), fmt.Errorf("read the end of the archive: %w", err)
 	}
-	return note, nil
+	return dropped.note(), nil
+}
+
+// droppedAttributes counts the files that lose an attribute on their way into a volume.
+type droppedAttributes struct {
+	count int
+	last  string
+}
+
+func (d *droppedAttributes) add(path string) {
+	d.count++
+	d.last = path
+}
+
+func (d *droppedAttributes) note() string {
+	if d.count == 0 {
+		return ""
+	}
+	return fmt.Sprintf("the setuid or setgid bits, privileged attributes or ACLs of %d files, including %.200q", d.count, d.last)
 }
 
 // UnpackExport is like Receive for the archive that export writes.

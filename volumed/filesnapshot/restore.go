@@ -144,11 +144,20 @@ func (b *builder) add(e *volumepb.Entry, fill filler) error {
 		return err
 	}
 
-	return b.setMetadata(parent, name, file, e)
+	return b.complete(parent, name, file, e)
 }
 
-// setMetadata completes an entry. file is nil for a symlink.
-func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *volumepb.Entry) error {
+// complete sets an entry's metadata, and syncs the entry unless finish will. file is nil for a symlink.
+func (b *builder) complete(parent *os.File, name string, file *os.File, e *volumepb.Entry) error {
+	err := setMetadata(parent, name, file, e)
+	if err != nil || file == nil || kind(e) == unix.S_IFIFO || b.count > syncEachMax {
+		return err
+	}
+	return file.Sync()
+}
+
+// setMetadata gives a file the owner, time, attributes and mode of an entry. file is nil for a symlink.
+func setMetadata(parent *os.File, name string, file *os.File, e *volumepb.Entry) error {
 	uid, gid := int(fence.VolumeID(e.Uid)), int(fence.VolumeID(e.Gid))
 
 	// A cell without root cannot change owners, and runs all workloads as its own user.
@@ -191,11 +200,7 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 		}
 	}
 
-	if err := unix.Fchmod(fd(file), mode); err != nil || kind(e) == unix.S_IFIFO || b.count > syncEachMax {
-		return os.NewSyscallError("chmod", err)
-	}
-
-	return file.Sync()
+	return os.NewSyscallError("chmod", unix.Fchmod(fd(file), mode))
 }
 
 // finish sets the metadata of the directories, children first, and makes the tree durable.
@@ -208,7 +213,7 @@ func (b *builder) finish() error {
 
 		directory, err := openAt(parent, name, unix.O_DIRECTORY)
 		if err == nil {
-			err = errors.Join(b.setMetadata(parent, name, directory, e), directory.Close())
+			err = errors.Join(b.complete(parent, name, directory, e), directory.Close())
 		}
 		if err != nil {
 			return fmt.Errorf("%q: %w", e.Path, err)

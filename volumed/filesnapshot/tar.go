@@ -130,12 +130,6 @@ func (r *tailReader) Read(p []byte) (int, error) {
 // Import extracts an archive in the layout of Export durably to the new or empty directory root, leaving reserve bytes
 // free. The caller removes root after an error. dropped is called for each file that loses an attribute.
 func Import(r io.Reader, root string, reserve int64, dropped func(path string)) error {
-	return ImportCached(r, root, reserve, nil, dropped)
-}
-
-// ImportCached is like Import, but takes the files that the archive only names from a cache, and adds those that have a key. The
-// last ones wait for Flush. The cache may be nil.
-func ImportCached(r io.Reader, root string, reserve int64, cache *Cache, dropped func(path string)) error {
 	open := newBuilder
 	if entries, err := os.ReadDir(root); err == nil && len(entries) == 0 {
 		open = openBuilder
@@ -149,7 +143,7 @@ func ImportCached(r io.Reader, root string, reserve int64, cache *Cache, dropped
 
 	input := &tailReader{Reader: r}
 	archive := tar.NewReader(input)
-	im := &importer{builder: b, archive: archive, reserve: reserve, cache: cache, buffer: make([]byte, importBlock)}
+	im := &importer{builder: b, archive: archive, space: spaceGuard{path: root, reserve: reserve}, buffer: make([]byte, importBlock)}
 	for {
 		h, err := archive.Next()
 		switch {
@@ -188,6 +182,8 @@ const (
 	importBlock = 64 << 10
 	// spaceCheckBytes is how much an import writes between two checks of the reserve.
 	spaceCheckBytes = 1 << 20
+	// diskBlock is the least space that a file takes.
+	diskBlock = 4096
 )
 
 var zeroBlock [importBlock]byte
@@ -195,34 +191,19 @@ var zeroBlock [importBlock]byte
 // importer writes the entries of an archive.
 type importer struct {
 	*builder
-	archive   *tar.Reader
-	reserve   int64
-	cache     *Cache
-	buffer    []byte
-	unchecked int // the bytes that may still be written before the next check of the reserve
+	archive *tar.Reader
+	space   spaceGuard
+	buffer  []byte
 }
 
 func (im *importer) addEntry(h *tar.Header, e *volumepb.Entry) error {
-	write := func(parent *os.File, name string) (*os.File, error) {
+	return im.add(e, func(parent *os.File, name string) (*os.File, error) {
 		file, err := createAt(parent, name)
 		if err != nil {
 			return nil, err
 		}
 		return file, im.writeContent(file, h.Size)
-	}
-
-	key, hasKey := volumepb.ParseCacheKey(h.PAXRecords[volumepb.RecordCacheKey])
-	if im.cache == nil || !hasKey || h.Typeflag != tar.TypeReg {
-		return im.add(e, write)
-	}
-	if size, isCached := h.PAXRecords[volumepb.RecordCachedSize]; isCached {
-		return im.add(e, im.cache.reuse(key, size))
-	}
-
-	if err := im.add(e, write); err != nil {
-		return err
-	}
-	return im.cache.add(im.path, cachedFile{e.Path, key})
+	})
 }
 
 func (im *importer) writeContent(file *os.File, size int64) error {
@@ -240,7 +221,7 @@ func (im *importer) writeContent(file *os.File, size int64) error {
 		if _, err := file.WriteAt(block, offset); err != nil {
 			return err
 		}
-		if err := im.checkSpace(len(block)); err != nil {
+		if err := im.space.charge(len(block)); err != nil {
 			return err
 		}
 	}
@@ -251,14 +232,21 @@ func (im *importer) writeContent(file *os.File, size int64) error {
 	return nil
 }
 
-func (im *importer) checkSpace(written int) error {
-	im.unchecked -= max(written, 4096) // the least that a file takes
-	if im.unchecked > 0 {
+// spaceGuard keeps a series of writes below path from using up the reserve.
+type spaceGuard struct {
+	path      string
+	reserve   int64
+	unchecked int // the bytes that may still be written before the next check
+}
+
+func (g *spaceGuard) charge(written int) error {
+	g.unchecked -= max(written, diskBlock)
+	if g.unchecked > 0 {
 		return nil
 	}
 
-	im.unchecked = spaceCheckBytes
-	return disk.CheckSpace(im.path, 0, im.reserve)
+	g.unchecked = spaceCheckBytes
+	return disk.CheckSpace(g.path, 0, g.reserve)
 }
 
 // wrapOwners reduces an entry's IDs to those that a container has. It could not even delete a file with another owner.

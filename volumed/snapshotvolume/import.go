@@ -3,8 +3,6 @@ package snapshotvolume
 import (
 	"context"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 
 	"colloid.net/ipc/volumepb"
@@ -48,22 +46,7 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 		return ctx.Err()
 	}
 
-	if err := archive.CheckFill(q, g.live()); err != nil {
-		return err
-	}
-
-	// On btrfs, nothing can be renamed into the live directory from outside. Snapshots skip names that begin with a dot.
-	tree := filepath.Join(g.live(), ".fill")
-	if err := disk.RemoveAll(tree); err != nil { // a crash may have left one
-		return err
-	}
-	defer disk.RemoveTemporary(tree)
-
-	if err := os.Mkdir(tree, 0o700); err != nil {
-		return err
-	}
-
-	note, err := archive.ReceiveFill(conn, q, g.live(), tree, g.host.Policy().Reserve)
+	fill, err := archive.ReceivePass(ctx, conn, q, g.live(), g.host.Policy().Reserve)
 	if err != nil || q.Early {
 		return err
 	}
@@ -74,11 +57,11 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 		}
 
 		w.users.update(func() { w.users.pristine = false })
-		if err := archive.InstallVolume(q, tree, g.live()); err != nil {
+		if err := fill.Install(); err != nil {
 			return err
 		}
 
-		archive.NoteFill(w.replica, q, note)
+		fill.Note(w.replica)
 		return w.snapshot(ctx, w.freeze, volume.Scheduled)
 	})
 }

@@ -76,7 +76,7 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.restore(ctx, q) })
 	case volumepb.Operation_OPERATION_IMPORT:
 		return g.importArchive(ctx, conn, q)
-	case volumepb.Operation_OPERATION_FILL:
+	case volumepb.Operation_OPERATION_PASS:
 		return g.fill(ctx, conn, q)
 	case volumepb.Operation_OPERATION_UNFILL:
 		return g.do(ctx, func(_ context.Context, w *worker) error {

@@ -91,7 +91,7 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 		return g.restore(ctx, q)
 	case volumepb.Operation_OPERATION_IMPORT:
 		return g.importArchive(ctx, conn, q)
-	case volumepb.Operation_OPERATION_FILL:
+	case volumepb.Operation_OPERATION_PASS:
 		return g.fill(ctx, conn, q)
 	case volumepb.Operation_OPERATION_UNFILL:
 		return g.driver.withMount(ctx, g.name, stopWorkloads, func(root string) error {

@@ -517,27 +517,18 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn, q *volum
 // fill adds a volume to a synchronous group. The group's workloads are stopped meanwhile.
 func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
 	return g.driver.withMount(ctx, g.name, stopWorkloads, func(root string) error {
-		tree := root + holder.DraftDirectory
-		if err := archive.CheckFill(q, root); err != nil {
-			return err
-		}
-		if err := disk.RemoveAll(tree); err != nil {
-			return err
-		}
-		defer disk.RemoveTemporary(tree)
-
-		note, err := archive.ReceiveFill(conn, q, root, tree, 0)
+		fill, err := archive.ReceivePass(ctx, conn, q, root, 0)
 		if disk.IsFull(err) {
 			return errors.New("the volume has too little free space for the data" + volumeSpaceRemedy)
 		}
 		if err != nil || q.Early {
 			return err
 		}
-		if err := archive.InstallVolume(q, tree, root); err != nil {
+		if err := fill.Install(); err != nil {
 			return err
 		}
 
-		archive.NoteFill(g.replica, q, note)
+		fill.Note(g.replica)
 		return nil
 	})
 }

@@ -251,10 +251,8 @@ func (m *Move) copyData(ctx context.Context, s *client.Session, p proposal, d *d
 	}
 
 	filler := m.fillerOf(p.change, d)
-	if filler.IsLive {
-		if err := filler.CopyEarly(ctx, s); err != nil {
-			return err
-		}
+	if err := copyEarly(ctx, s, filler); err != nil {
+		return err
 	}
 
 	stoppedAt, err := m.stopDocker(ctx)
@@ -286,21 +284,6 @@ func (m *Move) copyData(ctx context.Context, s *client.Session, p proposal, d *d
 
 	m.journal.Released = true
 	return m.journal.save(m.app)
-}
-
-// fillAll makes the last pass of every volume. An ordinary deploy would leave a volume that exists as it is.
-func fillAll(ctx context.Context, s *client.Session, filler *volumes.Filler) error {
-	wanted := slices.DeleteFunc(slices.Clone(filler.Pending), (*volumes.Fill).IsMissing)
-	if err := filler.FillRemaining(ctx, s); err != nil {
-		return err
-	}
-
-	for _, f := range wanted {
-		if !slices.Contains(filler.Filled, f) {
-			return exit.Errorf(exit.Failed, "another command has put data into volume %s", f.Volume)
-		}
-	}
-	return nil
 }
 
 // stopDocker stops the project's containers, dependants first, and returns when the last one had exited.

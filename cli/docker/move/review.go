@@ -230,7 +230,7 @@ func (m *Move) describeHost(p proposal) (lines []string) {
 
 func (m *Move) describeLosses(p proposal) (lines []string) {
 	if m.survey.isRunning() {
-		lines = append(lines, "the project is down from the stop of Docker's containers until Colloid's are ready")
+		lines = append(lines, describeDowntime(p.space.LastPass))
 	}
 	for _, name := range slices.Sorted(maps.Keys(m.survey.sources)) {
 		if from := m.survey.sources[name]; from.volume == "" && !from.isMissing && m.describeSharing(p, from.path) != "" {
