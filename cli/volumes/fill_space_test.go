@@ -2,9 +2,20 @@ package volumes
 
 import (
 	"testing"
+	"time"
 
 	"colloid.net/ipc/api"
 )
+
+func TestChangingFilesCostTimeButNoSpace(t *testing.T) {
+	var resting, busy Space
+	f := &Fill{Storage: Storage{IsSynchronous: true}}
+	resting.add(f, treeSize{files: 1, bytes: 4 << 30}, 0)
+	busy.add(f, treeSize{files: 1, bytes: 4 << 30, changing: 4 << 30}, 0)
+	if busy.Needed != resting.Needed || busy.LastPass < resting.LastPass+time.Second {
+		t.Errorf("a resting file needs %+v, and a busy one %+v", resting, busy)
+	}
+}
 
 func TestAMajorityOfTheReplicasNeedsTheSpace(t *testing.T) {
 	for _, c := range []struct {

@@ -102,6 +102,18 @@ func TestPassNeverPatchesAFileWithAnotherName(t *testing.T) {
 	}
 }
 
+// Neither name's change time shows that the other one comes first now.
+func TestPassKeepsHardLinksWhoseOrderChanges(t *testing.T) {
+	f := newCopyFixture(t)
+	f.writeAt("m", randomBlocks(1), 0)
+	f.must(os.Mkdir(f.source+"/z", 0o755), os.Link(f.source+"/m", f.source+"/z/link"))
+	f.mustPass(false)
+
+	f.must(os.Rename(f.source+"/z", f.source+"/a"))
+	f.mustPass(true)
+	f.expectCopy(f.root + "/data")
+}
+
 // The file returns to a content that the index had before the pass.
 func TestPassAfterAnInterruptedTruncation(t *testing.T) {
 	f := newCopyFixture(t)

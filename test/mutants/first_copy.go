@@ -143,7 +143,7 @@ var firstCopyMutants = []mutant{
 		name:  "copy-later-name-has-a-version",
 		file:  passMerge,
 		edits: []edit{{"version = filetree.Version{}", ""}},
-		suite: changingSource,
+		suite: suite{"cli/volumes", "TestPassKeepsHardLinks"},
 	},
 	{
 		name:  "copy-stage-may-be-a-link",

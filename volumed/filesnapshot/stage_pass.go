@@ -167,13 +167,7 @@ func (p *patcher) keepBefore(path []byte) error {
 	}
 
 	for ; p.old.Kind == passes.Hash || p.old.IsBefore(path); p.old.Next() {
-		var err error
-		if p.old.Kind == passes.Hash {
-			err = p.next.addHash(p.old.Number, [sha256.Size]byte(p.old.Data))
-		} else if err = p.moveTo(p.old.Entry); err == nil {
-			err = p.list(p.old.Record, p.old.Entry)
-		}
-		if err != nil {
+		if err := p.keep(); err != nil {
 			return err
 		}
 	}
@@ -182,6 +176,18 @@ func (p *patcher) keepBefore(path []byte) error {
 		return fmt.Errorf("read the index of the earlier pass: %w", p.old.Err)
 	}
 	return nil
+}
+
+// keep copies the old index's current record.
+func (p *patcher) keep() error {
+	if p.old.Kind == passes.Hash {
+		return p.next.addHash(p.old.Number, [sha256.Size]byte(p.old.Data))
+	}
+
+	if err := p.moveTo(p.old.Entry); err != nil {
+		return err
+	}
+	return p.list(p.old.Record, p.old.Entry)
 }
 
 // moveTo checks that an entry may come next, and leaves the directories that it is not in.
