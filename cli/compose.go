@@ -109,7 +109,6 @@ var refusedComposeFlags = []struct{ commands, flags, reason string }{
 		"Services outlive this command. For the exit status of one service, use `colloid run`."},
 	{"up", "--attach --no-attach --attach-dependencies --menu", "Use `colloid up -d`, and then `colloid logs -f` with the services."},
 	{"up", "--no-recreate", "A deploy always brings the services in line with the file. To only start them, use `colloid start`."},
-	{"up", "-V --renew-anon-volumes", "A deploy never discards data. Delete a volume with `colloid volumes rm`."},
 	{"up", "-w --watch", otherComposeCommands["watch"]},
 	{"up run", "-q --quiet --quiet-build --quiet-pull", "Progress goes to standard error. For a quiet build, first run `colloid build -q`."},
 	{"down", "--rmi", "The hosts remove unused images by themselves. To remove them now, use `colloid images prune`."},

@@ -28,7 +28,7 @@ func newHabits(t *testing.T, keys string) habits {
 	h := habits{newLaptop(t), clitest.NewRemote(t, clitest.NewState())}
 	h.hosts.Runnerd.Volumes = nil
 	h.writeProject(keys)
-	h.expect("up -d", exit.OK, "project shop on cluster", "shop-web created")
+	h.expect("up -d --accept new-volume", exit.OK, "project shop on cluster", "shop-web created")
 	return h
 }
 

@@ -257,6 +257,7 @@ func withControlPlane(direct *trust.Store) *trust.Store {
 func (l *laptop) deploy() clitest.State {
 	c := clitest.NewRemote(l.t, clitest.NewState())
 	c.States["job.shop-migrate"] = api.WorkloadEnded
+	c.Runnerd.Volumes = nil // the services of blog have no volumes
 
 	must := func(script string) {
 		l.t.Helper()

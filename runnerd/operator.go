@@ -252,6 +252,8 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		return show(o.supervisor.cleaner.Prune(ctx))
 	case operator.OperationRemove:
 		return o.remove(ctx, q.Reference)
+	case operator.OperationFiles:
+		return o.hashFiles(ctx, q, progress, send)
 	case operator.OperationCheck:
 		return o.check(ctx, q, send)
 	case operator.OperationResolve:
@@ -285,6 +287,23 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 	}
 
 	return fmt.Errorf("operation %.40q is unknown", q.Operation)
+}
+
+// hashFiles describes some directories of an image, which it pulls if necessary.
+func (o *operators) hashFiles(ctx context.Context, q *operator.Request, progress func(image.Progress), send func(operator.Reply)) error {
+	if len(q.Paths) > workload.VolumesMax {
+		return fmt.Errorf("%d paths, expected at most %d", len(q.Paths), workload.VolumesMax)
+	}
+
+	return o.pull(ctx, q.Reference, progress, func(pulled []image.Image, err error) error {
+		if err != nil {
+			return err
+		}
+
+		hashes, err := o.supervisor.images.HashFiles(ctx, pulled[0].Digest, q.Paths)
+		send(operator.Reply{Files: hashes})
+		return err
+	})
 }
 
 // check sends the reason why host policy would deny a spec, if it would.

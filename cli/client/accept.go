@@ -50,6 +50,11 @@ func (a *App) RegisterAccept(command *cobra.Command, names ...accept.Name) {
 // and a yes counts like the flag. Pass all refusals at once, so that no question precedes another refusal.
 func (a *App) Unaccepted(refusals []accept.Refusal) []accept.Refusal {
 	left := slices.DeleteFunc(slices.Clone(refusals), func(r accept.Refusal) bool { return a.Accepted.Has(r.Name) })
+	for _, r := range left {
+		if r.Name != "" && !a.refused.Has(r.Name) {
+			a.refused = append(a.refused, r.Name)
+		}
+	}
 	if len(left) == 0 || !a.IsInteractive() {
 		return left
 	}
@@ -70,4 +75,9 @@ func (a *App) Unaccepted(refusals []accept.Refusal) []accept.Refusal {
 
 	a.Accepted = append(a.Accepted, name)
 	return nil
+}
+
+// Refused returns the names of the refusals that [App.Unaccepted] has let stand.
+func (a *App) Refused() []accept.Name {
+	return slices.DeleteFunc(slices.Clone(a.refused), a.Accepted.Has)
 }

@@ -76,6 +76,7 @@ type App struct {
 	Result Result
 	// Accepted has the refusals that the operator has lifted; see RegisterAccept.
 	Accepted accept.Set
+	refused  accept.Set // see Refused
 
 	asRoot        atomic.Pointer[asroot.Runner]
 	wantsResult   bool

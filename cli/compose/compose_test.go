@@ -185,7 +185,7 @@ func TestAnonymousVolumeIsAnnounced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := p.Convert(nil); !strings.Contains(fmt.Sprint(p.Notes), "`delete` keeps") {
+	if _, _, err := p.Convert(nil); !strings.Contains(fmt.Sprint(p.Notes), "keeps its data after `down`") {
 		t.Error(p.Notes, err)
 	}
 }

@@ -55,6 +55,8 @@ var withoutEffect = map[string]string{
 
 	"services.deploy.update_config.order=other services.depends_on.condition=other secrets.content": "the schema rejects it",
 
+	"volumes.external": "the deploy refuses such a volume if the cluster lacks it",
+
 	"models.name models.model models.context_size models.runtime_flags": "a service that uses a model is refused",
 
 	"services.volumes.bind.selinux":          "the local directory is not mounted; it is announced for a host directory",

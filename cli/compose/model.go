@@ -70,7 +70,7 @@ func (p *Project) disposableVolumes(model *types.Project) (names []string) {
 
 // volumeName returns the native name of a volume. An anonymous one has the zero config.
 func (p *Project) volumeName(config types.VolumeConfig, service, target string) string {
-	return NativeName(cmp.Or(config.Name, p.WorkloadName(service)+target))
+	return NativeName(cmp.Or(config.Name, AnonymousName(p.WorkloadName(service), target)))
 }
 
 func (p *Project) leaseOf(service string) string { return p.WorkloadName(service + "-lease") }

@@ -194,8 +194,7 @@ func (s *service) volume(m types.ServiceVolumeConfig, owner string) {
 
 	if m.Source == "" && owner == s.Name {
 		s.checkAnonymous(name, m.Target)
-		s.note(m.Target, "%s is the volume %s, which `run` shares and `delete` keeps, unlike Docker's anonymous volumes; "+
-			"`colloid volumes rm` deletes it", m.Target, name)
+		s.note(m.Target, "%s is the volume %s, which keeps its data after `down`, unlike an anonymous volume under Docker", m.Target, name)
 	}
 
 	words := append([]string{name, m.Target}, option("read_only", m.ReadOnly)...)
@@ -235,8 +234,13 @@ func (s *service) checkAnonymous(name, target string) {
 // assignGroups puts services that share volumes, directly or through others, in one group. Data is stored by group, so
 // an existing group is kept. A new one is named after a volume, which lets a renamed service find its data.
 func assignGroups(services []*service, existing map[string]string) {
+	grouped := map[*service][]string{}
 	for _, s := range services {
-		volumes := slices.Clone(s.volumes)
+		grouped[s] = s.groupedVolumes()
+	}
+
+	for _, s := range services {
+		volumes := slices.Clone(grouped[s])
 		groups := map[string]bool{}
 		for i := 0; i < len(volumes); i++ {
 			if group := existing[volumes[i]]; group != "" {
@@ -244,8 +248,8 @@ func assignGroups(services []*service, existing map[string]string) {
 			}
 
 			for _, other := range services {
-				for _, v := range other.volumes {
-					if slices.Contains(other.volumes, volumes[i]) && !slices.Contains(volumes, v) {
+				for _, v := range grouped[other] {
+					if slices.Contains(grouped[other], volumes[i]) && !slices.Contains(volumes, v) {
 						volumes = append(volumes, v)
 					}
 				}
@@ -253,12 +257,12 @@ func assignGroups(services []*service, existing map[string]string) {
 		}
 
 		switch {
+		case len(s.volumes) == 0:
 		case len(groups) > 1 && s.native()["group"] == nil:
-			s.fail("volumes", "the existing volume groups %s cannot be merged; mount a new volume in place of one, and "+
-				"copy the data with `colloid volumes export` and `import`", strings.Join(sorted(groups), " and "))
+			s.failToMerge(sorted(groups), volumes, services)
 		case len(groups) == 1:
 			s.put("volumes", "group", sorted(groups)...)
-		case len(volumes) > 0:
+		default:
 			s.put("volumes", "group", slices.Min(volumes))
 		}
 	}

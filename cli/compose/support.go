@@ -135,9 +135,6 @@ func (p *Project) checkProject() {
 	for _, name := range sorted(p.model.Volumes) {
 		unique("volume", name, NativeName(p.model.Volumes[name].Name))
 		p.checkKeys("volume "+name, "", p.model.Volumes[name], volumeSupport)
-		if p.model.Volumes[name].External {
-			p.warn("volume "+name, "external", "it starts empty unless the cluster has it, or a move from Docker fills it")
-		}
 	}
 
 	for _, name := range sorted(p.model.Secrets) {

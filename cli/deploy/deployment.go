@@ -23,6 +23,11 @@ type Deployment struct {
 	// Preview, if set, shows the plan in the command's own words, also for a dry run. It reports whether to ask for confirmation.
 	Preview func(*Change) (mustAsk bool, err error)
 
+	// NeedsSnapshots makes a failed snapshot refuse the deployment. A command that undoes or repairs something must not set it.
+	NeedsSnapshots bool
+	// AfterSnapshots, if set, changes data before the workloads are written.
+	AfterSnapshots func(*Change) error
+
 	Summary    string // replaces the list of changes
 	RollbackTo uint32 // see api.Release
 	Commit     string
@@ -70,6 +75,11 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 		}
 		if err := d.begin(ctx, c); err != nil {
 			return err
+		}
+		if d.AfterSnapshots != nil {
+			if err := d.AfterSnapshots(c); err != nil {
+				return err
+			}
 		}
 		return c.write()
 	})

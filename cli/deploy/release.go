@@ -13,8 +13,10 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
@@ -47,13 +49,19 @@ func (d *Deployment) begin(ctx context.Context, c *Change) (err error) {
 		}
 
 		d.Histories[project] = h
-		if len(d.changesOf(h)) == 0 {
-			continue
+		isChanged := len(d.changesOf(h)) > 0
+		if isChanged {
+			if err := d.snapshot(ctx, s, h); err != nil {
+				return err
+			}
 		}
-		if err := h.StoreOutcome(s); err != nil {
-			return err
+
+		// The outcome replaces the record of a refusal.
+		if isChanged || (h.Current != nil && len(h.Current.Refused) > 0) {
+			if err := h.StoreOutcome(s); err != nil {
+				return err
+			}
 		}
-		d.snapshot(ctx, s, h)
 	}
 
 	return ctx.Err()
@@ -64,9 +72,27 @@ func (h *History) StoreOutcome(s *client.Session) error {
 	if h.Current == nil {
 		return nil
 	}
+	return h.store(s, api.Release{Project: h.Project, ID: h.Current.ID, Outcome: h.Current.Outcome})
+}
 
+// RecordRefusal raises an alarm that lasts until a project is deployed again. names are the refusals that have kept it at its release.
+func RecordRefusal(s *client.Session, project string, names []accept.Name) error {
+	releases, err := s.Releases(project)
+	if err != nil || len(releases) == 0 {
+		return err
+	}
+
+	newest := api.Release{Project: project, ID: releases[0].ID, Outcome: releases[0].Outcome}
+	for _, name := range names {
+		newest.Refused = append(newest.Refused, string(name))
+	}
+	return (&History{Project: project}).store(s, newest)
+}
+
+// store changes what is known about a recorded release.
+func (h *History) store(s *client.Session, outcome api.Release) error {
 	// A refusal must not block the command, and record reports its cause.
-	payload, _ := json.Marshal(api.Release{Project: h.Project, ID: h.Current.ID, Outcome: h.Current.Outcome})
+	payload, _ := json.Marshal(outcome)
 	err := s.Call(api.CodeRecordRelease, payload, nil)
 	if err != nil && !errors.As(err, new(*api.ReplyError)) {
 		return s.Explain("record the release of "+h.Project, err)
@@ -74,9 +100,8 @@ func (h *History) StoreOutcome(s *client.Session) error {
 	return nil
 }
 
-// snapshot saves the data of a project whose release is about to end. A failure only warns, because the release may be
-// needed to repair the project.
-func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History) {
+// snapshot saves the data of a project whose release is about to end.
+func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History) error {
 	arriving := map[string]*workload.Spec{}
 	for _, st := range d.Steps {
 		if st.Spec.ProjectName(st.Key) == h.Project {
@@ -87,13 +112,18 @@ func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History
 	names := slices.Concat(h.VolumesOf(h.Stored), h.VolumesOf(arriving))
 	slices.Sort(names)
 	if len(names) == 0 {
-		return
+		return nil
 	}
 
 	d.ids[h.Project] = newReleaseID()
 	_, failures := volumes.SnapshotBefore(ctx, s, d.Status, slices.Compact(names), volumepb.ReasonBeforeRelease, h.EndingLabel(d.ids[h.Project]))
-	if len(failures) == 0 {
-		return
+	if len(failures) == 0 || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if d.NeedsSnapshots {
+		if err := refuseUnsaved(s.App, "this release", failures); err != nil {
+			return err
+		}
 	}
 
 	d.unsaved = append(d.unsaved, h.Project)
@@ -101,10 +131,33 @@ func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History
 	for _, err := range failures {
 		s.App.Talk("  %v", err)
 	}
+	return nil
+}
+
+// refuseUnsaved refuses a change of data that nothing could undo. A volume that was already out of service is no reason, because the
+// change may be needed to repair the project.
+func refuseUnsaved(a *client.App, change string, failures []error) error {
+	var refusals []accept.Refusal
+	for _, err := range failures {
+		if !errors.Is(err, volumes.ErrOutOfService) {
+			cause, _, _ := strings.Cut(err.Error(), output.Detail)
+			refusals = append(refusals, accept.Refusal{Name: accept.NoSnapshot, Message: "nothing could undo what " + change +
+				" does to the data, because a snapshot has failed: " + cause + "\n  Fix that cause, and repeat the command. `colloid status` shows the volumes' alarms."})
+		}
+	}
+
+	var lines []string
+	for _, r := range a.Unaccepted(refusals) {
+		lines = append(lines, output.Message(r.String()))
+	}
+	if len(lines) == 0 {
+		return nil
+	}
+	return &exit.Error{Code: exit.Failed, Lines: append(output.Group(lines...), "nothing was written")}
 }
 
 // SnapshotBeforeRun saves the data of a project before a one-off job runs the image of its next release. Such a job is usually
-// a migration, and the release's own snapshots would come too late. As for a release, a failure only warns.
+// a migration, and the release's own snapshots would come too late.
 func SnapshotBeforeRun(ctx context.Context, s *client.Session, project string) error {
 	h, err := client.AskAny(s, func(host *client.Session) (*History, error) {
 		status, err := host.Status()
@@ -118,6 +171,13 @@ func SnapshotBeforeRun(ctx context.Context, s *client.Session, project string) e
 	}
 
 	last, failures := volumes.SnapshotBefore(ctx, s, h.Status, h.VolumesOf(h.Stored), volumepb.ReasonBeforeRun, h.EndingLabel(newReleaseID()))
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if err := refuseUnsaved(s.App, "this job", failures); err != nil {
+		return err
+	}
+
 	for _, err := range failures {
 		s.App.Talk("warning: no restore may be able to undo this job, because a snapshot has failed: %v", err)
 	}

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -70,7 +71,8 @@ func AwaitJob(ctx context.Context, a *client.App, key string, dependencies []wor
 // checkDependencies returns an error if a dependency of a job has failed. awaited follows each of them.
 func checkDependencies(status *api.Status, dependencies []workload.Block, awaited []progress) error {
 	for i, block := range dependencies {
-		w := client.FindWorkload(status, block.Key())
+		// An image's VOLUME may have given the service another kind than its file does.
+		w := cmp.Or(client.FindWorkload(status, block.Key()), client.FindWorkload(status, workload.Key(workload.KindStateful, block.Name)))
 		if w != nil && awaited[i].failed(w) {
 			return exit.Errorf(ExitNotRun, "cannot run the job: its dependency %s is %s: %s", block.Name, w.State,
 				client.WithHostNames(status, w.Reason))

@@ -24,6 +24,7 @@ func (p *planner) define() {
 		p.refuseIfRestoring(cmp.Or(st.Replaces, st.Key))
 
 		st.inherit(p.replaced(st))
+		st.markImplicitVolumes()
 		if p.goal.Move != nil {
 			st.Spec = p.goal.Move.Hold(st.Spec, workload.RestoreDone)
 		}
@@ -45,6 +46,7 @@ func (p *planner) define() {
 	}
 
 	for _, st := range p.Steps {
+		st.awaitNoData()
 		p.compare(st)
 	}
 }
@@ -101,6 +103,12 @@ func (st *Step) inherit(stored Stored) {
 			old = stored.Specs[at]
 		}
 		st.Spec.ImageVolumes = old.ImageVolumes
+
+		// Status could not see a new tmpfs among the settings that travel with the environment.
+		if old.EnvironmentDigest != spec.EnvironmentDigest {
+			isHidden := func(path string) bool { return slices.Contains(st.Mounts, path) && !spec.Mounts(path) }
+			st.Spec.ImageVolumes = slices.DeleteFunc(slices.Clone(old.ImageVolumes), isHidden)
+		}
 	}
 }
 

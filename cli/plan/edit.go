@@ -137,6 +137,10 @@ func scale(spec *workload.Spec, replicas uint16) error {
 		return errors.New("it runs on every host\n  Change `replicas all` in its file.")
 	}
 
+	if volumes := spec.VolumesFromImage(); len(volumes) > 0 && replicas > 1 {
+		return errors.New(cannotScale(volumes[0]))
+	}
+
 	// Under Docker, the new replicas would share the first one's data.
 	hasComposeVolume := spec.Project != "" && len(spec.Volumes) > 0
 	if hasComposeVolume && max(spec.Replicas, spec.StoppedReplicas) <= 1 && replicas > 1 {

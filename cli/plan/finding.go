@@ -37,6 +37,10 @@ const (
 const (
 	CodeMountChanged     Code = "mount-changed"     // a volume leaves its path
 	CodeVolumeRemoved    Code = "volume-removed"    // a service deliberately gives up a volume
+	CodeVolumeDropped    Code = "volume-dropped"    // another mount hides the volume for an image's VOLUME
+	CodeVolumeScaled     Code = "volume-scaled"     // a service with such a volume gets further containers
+	CodeVolumeMissing    Code = "volume-missing"    // an external volume does not exist
+	CodeOldFiles         Code = "old-files"         // an anonymous volume hides files of a new image
 	CodeDataHidden       Code = "data-hidden"       // a new volume covers an anonymous one
 	CodeDataLeft         Code = "data-left"         // a service may move away from its anonymous volumes
 	CodeHostChanged      Code = "host-changed"      // a path is mounted from another host

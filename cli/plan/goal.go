@@ -101,6 +101,11 @@ type Desired struct {
 	AwaitsImport bool              // the workload must not start on a new volume before an import
 	// UnreadGroups lists the unused volume groups that may have the data of a workload whose own group is new.
 	UnreadGroups []string
+	// MissingVolumes names the volumes that the file expects to exist, and that the cluster lacks.
+	MissingVolumes []string
+	// OldFiles has the anonymous volumes that would hide files of a new image. Renews names those that are emptied instead.
+	OldFiles []OldFiles
+	Renews   []string
 	// Duplicates is the key of the service whose own program a one-off job runs, or "".
 	Duplicates string
 }

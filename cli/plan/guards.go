@@ -49,6 +49,11 @@ var guards = []guard{
 	{code: CodeDataLeft, level: LevelRefuse, concerns: isRedefined, check: checkKindChange, yieldsToForce: true},
 	{code: CodeUnreadGroup, level: LevelRefuse, concerns: isRedefined, check: checkUnreadGroups, yieldsToForce: true},
 
+	{code: CodeVolumeDropped, level: LevelRefuse, concerns: isRedefined, check: checkDroppedVolumes, accept: accept.DropVolume},
+	{code: CodeVolumeMissing, level: LevelRefuse, concerns: isRedefined, check: checkExternalVolumes, accept: accept.NewVolume},
+	{code: CodeOldFiles, level: LevelRefuse, concerns: isRedefined, check: checkOldFiles, accept: accept.OldFiles},
+	{code: CodeVolumeScaled, level: LevelRefuse, concerns: isWritten, check: checkSharedImageVolumes, sparesRestores: true},
+
 	{code: CodeSecondWriter, level: LevelRefuse, concerns: isRedefined, check: checkSecondWriter},
 	{code: CodeOrphanWrites, level: LevelRefuse, concerns: isRedefined, check: checkOrphans},
 	{code: CodeImportInUse, level: LevelRefuse, concerns: always, check: checkImportsAreIdle},

@@ -27,7 +27,7 @@ func checkMounts(j *judge, st *Step) (messages []string) {
 
 		for _, v := range old.Volumes {
 			isSame := func(other workload.Volume) bool { return other.Name == v.Name && other.MountPath == v.MountPath }
-			hasData := !old.Job && !v.ReadOnly
+			hasData := !old.Job && !v.ReadOnly && !st.dropsImageVolume(v)
 			if hasData && !slices.ContainsFunc(st.Spec.Volumes, isSame) && !slices.Contains(st.removedVolumes(old.Spec), v) {
 				messages = append(messages, fmt.Sprintf("%s: volume %s would no longer be mounted at %s, so the workload would start without that data\n"+
 					"  Check the volume's name and path, or %s.", st.Name(), v.Name, v.MountPath, remedy))
@@ -51,7 +51,7 @@ func (st *Step) removedVolumes(old *workload.Spec) []workload.Volume {
 	}
 
 	return slices.DeleteFunc(slices.Clone(old.Volumes), func(v workload.Volume) bool {
-		return hasVolume(st.Spec, v.Name) || slices.Contains(st.Mounts, v.MountPath)
+		return hasVolume(st.Spec, v.Name) || slices.Contains(st.Mounts, v.MountPath) || st.dropsImageVolume(v)
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -19,6 +20,9 @@ import (
 
 // releaseTimeout is how long a release waits for a snapshot volume, whose snapshot is complete only once it has been read.
 const releaseTimeout = 2 * time.Minute
+
+// ErrOutOfService is the cause of a missing snapshot if the volume was unavailable or damaged before the request.
+var ErrOutOfService = errors.New("the volume is out of service")
 
 // Label ties a snapshot to the release or the restore that it precedes.
 type Label struct {
@@ -177,7 +181,7 @@ func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, pre
 		case c.Serving:
 			served[i] = c
 		case c.State == api.VolumeUnavailable || c.State == api.VolumeDamaged:
-			errs[i] = exit.Errorf(exit.Failed, "volume %s is %s", name, c.State)
+			errs[i] = &exit.Error{Code: exit.Failed, Lines: []string{fmt.Sprintf("volume %s is %s", name, c.State)}, Cause: ErrOutOfService}
 		default: // its workloads are stopped, for example
 			var release func()
 			release, errs[i] = c.borrow()

@@ -90,6 +90,7 @@ func nameTaken(kind string, r compose.Resource, project string) string {
 type projectVolumes struct {
 	groups   map[string]string // by the name of the volume; a new volume has none
 	unread   []string          // see plan.Desired.UnreadGroups
+	unused   []string          // the groups with the project's prefix that no workload uses
 	warnings []string
 	problems []string
 }
@@ -123,6 +124,10 @@ func (b boundary) findVolumes(all []compose.Resource, status *api.Status, member
 	for _, group := range b.availableGroups(status) {
 		if !slices.ContainsFunc(b.own, func(r record) bool { return r.mounts(group) }) {
 			claims[group] = append(claims[group], group) // a group is named after one of its volumes
+		}
+
+		if !b.uses(group) && strings.HasPrefix(group, b.project+"-") {
+			found.unused = append(found.unused, group)
 		}
 
 		// Any deploy key may have written the other groups, also one that the roster no longer lists.

@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -198,12 +199,27 @@ func findDisposable(a *client.App, project client.LocalProject) (none volumesToD
 			strings.Join(groups.members(), ", "), cmdline.Format("colloid delete -p %s --volumes", project.Spelling))
 	}
 
-	toDelete := groups.choose(func(member string) bool { return project.File.IsDisposable(member) })
+	var fromImages map[string]string
+	err = a.With(func(s *client.Session) (err error) {
+		fromImages, err = client.Agree(s, "the volumes of "+project.Name, func(host *client.Session) (map[string]string, error) {
+			return imageVolumesOf(host, project.Name)
+		})
+		return err
+	})
+	if err != nil {
+		return none, err
+	}
+
+	isDisposable := func(member string) bool {
+		alias, isFromImage := fromImages[member]
+		return (isFromImage && alias == "") || project.File.IsDisposable(cmp.Or(alias, member))
+	}
+	toDelete := groups.choose(isDisposable)
 	if len(toDelete.mixed) == 0 {
 		return toDelete, nil
 	}
 
-	disposable := slices.DeleteFunc(groups.members(), func(member string) bool { return !project.File.IsDisposable(member) })
+	disposable := slices.DeleteFunc(groups.members(), func(member string) bool { return !isDisposable(member) })
 	return none, exit.Errorf(exit.Usage, "nothing was changed, because %s also has data that Docker Compose would keep\n"+
 		"  To keep %s, and delete the project with its other volumes, run `%s`.",
 		strings.Join(toDelete.mixed.names(), ", "), strings.Join(toDelete.kept.members(), ", "),

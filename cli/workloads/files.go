@@ -47,6 +47,7 @@ type fileFlags struct {
 	imports     volumes.Import
 	// copiesProject is set by --data-from.
 	copiesProject bool
+	original      string // the value of that flag
 	// selfContained keeps the configuration from reading this machine's files and variables.
 	selfContained bool
 	// build, if not nil, builds and pins the images of a Compose project once it is known to be valid.
@@ -136,6 +137,8 @@ type draft struct {
 	isPinnedAnew bool               // this command has resolved the image
 	resolved     *operator.Resolved // the argument of pin, or nil
 	vouched      []string           // see signedImages
+	project      *placedProject     // nil unless it is a Compose service
+	unmounted    []string           // the VOLUMEs of its image at which it mounts nothing
 }
 
 // addNote adds a note about a choice that this command has made.
@@ -161,6 +164,12 @@ func (f fileFlags) complete(ctx context.Context, s *client.Session, all []draft)
 	inspectPinnedImages(tags, stored, all)
 	if err := resolveImages(s.App, tags, stored, all); err != nil {
 		return goal, nil, err
+	}
+
+	for i := range all {
+		if err := all[i].mountImageVolumes(s); err != nil {
+			return goal, nil, err
+		}
 	}
 
 	sources = deploy.Sources{}

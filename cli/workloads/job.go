@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/deploy"
@@ -62,7 +63,7 @@ The exit status is the job's, or 125 if it could not run or the connection was l
 runs a second time. Signals are forwarded to it; a second Ctrl-C kills it.
 
 SERVICE belongs to the Compose file in the working directory, or to the file of -f. The job gets its image, variables, files,
-networks and volumes, but not its ports or DNS names. ARGUMENT replaces a Compose service's command and keeps its
+networks and volumes, but not its anonymous volumes, ports or DNS names. ARGUMENT replaces a Compose service's command and keeps its
 entrypoint. In a workload file it replaces args or, if there are none, command. While a service with a writable volume
 is running, ARGUMENT is required, because a second copy of its program could corrupt the data.
 The dependencies of a Compose service are created or started first. If a deployed dependency differs from the file,
@@ -97,6 +98,11 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 			}
 
 			basis := block.Key()
+			if flags.project != nil {
+				// An image's VOLUME may have given the service another kind.
+				basis = cmp.Or(deploy.KeyOf(flags.project.stored, block.Name), basis)
+				flags.project.unshareAnonymous(block)
+			}
 			flags.makeJob(a, &block, arguments)
 			token := rand.Text()
 			block.Spec.Client = workload.ClientDigest(token)
@@ -123,6 +129,7 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 	flags.files.registerPullPolicy(command)
 	flags.build.register(command)
 	flags.files.registerSelfContained(command)
+	a.RegisterAccept(command, accept.NewVolume, accept.NoSnapshot)
 	set := command.Flags()
 	set.SetInterspersed(false)
 	set.StringArrayVarP(&flags.variables, "env", "e", nil, "set NAME=VALUE, or pass on the local NAME; may be repeated")
@@ -371,6 +378,7 @@ func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*
 	}
 	if f.project != nil {
 		job.UnreadGroups = f.project.unreadFor(job.Spec)
+		job.MissingVolumes = f.project.missingVolumes(job.Spec)
 	}
 
 	if f.project != nil && f.project.getsImageOf(job.Spec) {

@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/move"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
 )
 
 // moveFlags are the flags with which a script answers the questions of a move from Docker.
@@ -32,6 +33,14 @@ func (f *moveFlags) register(a *client.App, command *cobra.Command) {
 func (f fileFlags) moveRequest(project *placedProject, all []draft) move.Request {
 	r := move.Request{Project: project.Project, OnlyWarns: f.selfContained || f.copiesProject}
 	r.LeavesDocker = (f.imports.StartEmpty && !f.copiesProject) || f.awaitImport
+	r.Declare = func(name, path string) (key string) {
+		d := &all[slices.IndexFunc(all, func(d draft) bool { return d.Name() == name })]
+		if d.getsImageVolumes() && workload.ValidFilePath(path) {
+			d.mountImageVolume(path)
+		}
+		return d.Key
+	}
+
 	for _, d := range all {
 		r.Workloads = append(r.Workloads, d.Desired)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
@@ -53,6 +54,7 @@ the values have changed since status printed that digest.`,
 		"read the new value from a file, - for standard input")
 	registerVariables(command, &flags.variables)
 	registerAllowed(command, &flags.allowed)
+	a.RegisterAccept(command, accept.DropVolume, accept.NewVolume)
 	command.Flags().IntVar(&flags.take, "take", 0, "keep value `N`, as numbered by colloid status")
 	command.Flags().StringVar(&flags.seen, "seen", "", "`DIGEST` of the values the choice is based on")
 	command.Flags().BoolVar(&flags.force, "force", false, "resolve despite a changed volume mount or a suspicious VIP")

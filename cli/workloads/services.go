@@ -16,9 +16,10 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// setImageVolumes records the paths that an image declares with VOLUME, and warns of those that are not mounted.
+// setImageVolumes records the paths that an image declares with VOLUME, and finds those that are not mounted.
 func (d *draft) setImageVolumes(declared []string) {
 	d.IsInspected = true
+	d.unmounted = nil
 	for _, volume := range slices.Sorted(slices.Values(declared)) {
 		volume = path.Join("/", volume)
 		isAbove := func(mount string) bool { return mount != "" && strings.HasPrefix(volume+"/", mount+"/") }
@@ -33,9 +34,7 @@ func (d *draft) setImageVolumes(declared []string) {
 		switch {
 		case isMounted || (d.Spec.DockerCompatible && d.Spec.Job):
 		case isKept:
-			d.addNote("warning: %s: the image keeps data in %.200q, which stays on one host and is lost in a failover, "+
-				"drain or host reboot\n"+
-				"  Add `volumes: [%.200q]` to the service before it stores anything there.", d.Name(), volume, volume)
+			d.unmounted = append(d.unmounted, volume)
 		default:
 			d.addNote("warning: %s: the image keeps data in %.200q, which is lost at every restart\n"+
 				"  Add a volume there in a stateful block, or a tmpfs if the data is temporary.", d.Name(), volume)

@@ -44,6 +44,13 @@ If Docker has the project on this host, the command moves it, with its data and 
 first; a script passes --from-docker. It then waits until the project is ready, and prints no logs. If a move is
 interrupted, repeat the command, or run "colloid moved abandon". --start-empty leaves Docker alone instead.
 
+A VOLUME of the image becomes a replicated volume when a service with one container is first deployed. Anonymous volumes keep
+their data after "colloid down", so the command refuses a new image whose files they would hide. -V refills those volumes. With
+SERVICE, -V refills them even if the image has not changed. It never empties a volume at whose path the image has no files.
+
+If a refusal that --accept can lift stops the command while services are down, it starts their previous release, raises
+an alarm, and exits with 1.
+
 Each change is a release, which "colloid rollback" can undo. "colloid help apply" explains releases, images and volumes.`,
 		Example: "  colloid up -d\n  colloid -f compose.yaml -f production.yaml up --wait --pull always\n" +
 			"  colloid up --from-docker=shop --link-docker",
@@ -61,7 +68,7 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 	f.files.register(command)
 	f.files.registerPullPolicy(command)
 	f.build.register(command)
-	f.register(command, &f.files)
+	f.register(a, command, &f.files)
 
 	set := command.Flags()
 	f.logs.RegisterStyle(set, "")
@@ -81,7 +88,7 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 	return command
 }
 
-func (f *upFlags) run(ctx context.Context, a *client.App) error {
+func (f *upFlags) run(ctx context.Context, a *client.App) (err error) {
 	f.Wait.Timeout = cmp.Or(time.Duration(f.waitSeconds)*time.Second, f.Wait.Timeout)
 	f.build.never = f.build.never || f.DryRun
 
@@ -91,6 +98,8 @@ func (f *upFlags) run(ctx context.Context, a *client.App) error {
 	}
 
 	a.Announce(project.Name)
+	defer func() { err = f.startStored(ctx, a, project, err) }()
+
 	all, placed, err := prepareProject(a, f.files, project)
 	if err != nil {
 		return err
@@ -120,6 +129,11 @@ func (f *upFlags) run(ctx context.Context, a *client.App) error {
 	err = f.apply(ctx, a, f.files, placed, all)
 	isDetached := f.detach || f.noStart || !f.Wait.LikeCompose || f.DryRun || f.Format == client.FormatJSON
 	if err == nil && !isDetached {
+		for _, d := range all { // an image's VOLUME may have changed a key since adjust
+			if isNamed(project, d.Name(), f.files.compose.Services) {
+				f.logs.Names = append(f.logs.Names, d.Key)
+			}
+		}
 		err = f.logs.Attach(ctx, a, began)
 	}
 
@@ -143,7 +157,6 @@ func (f *upFlags) adjust(p *placedProject, all []draft) error {
 		if isNamed(p.Project, d.Name(), f.files.compose.Services) {
 			d.Recreates = f.recreate
 			d.Reruns = d.Starts && len(f.files.compose.Services) > 0
-			f.logs.Names = append(f.logs.Names, d.Key)
 		}
 		if f.noStart && !runs(d.Name()) {
 			d.Spec = workload.Stopped(d.Spec)

@@ -291,7 +291,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ProjectSpelling": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
-		"StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true}
+		"HasImplicitVolumes": true, "StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true}
 
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[Spec]()) {
 		name := field.Name
@@ -309,6 +309,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.NetworkMode, s.HostNetwork = NetworkHost, "a"
 		s.StoppedReplicas, s.StoppedEveryCell = 1, true
 		s.DockerCompatible, s.Incarnation = true, 1
+		s.HasImplicitVolumes = true
 		s.RestoreID, s.Restore.Phase = 1, RestoreDone
 		s.Reserve.MemoryMiB, s.ImageVolumes = 1, []string{"/data"}
 		if name != "Project" { // it counts for a workload with host mounts

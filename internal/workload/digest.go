@@ -18,6 +18,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
 	instance.Replicas = 0
 	instance.Stop = Stop{}
+	instance.HasImplicitVolumes = false
 	instance.clearReplication()
 	instance.Priority = 0
 	instance.ProjectSpelling = ""

@@ -46,7 +46,7 @@ func (s *Spec) LayerDigest() uint64 {
 	return container.InstanceDigest()
 }
 
-// AnonymousVolumes returns the ImageVolumes that are not on a volume or tmpfs of the workload.
+// AnonymousVolumes returns the ImageVolumes that are not on a volume or tmpfs of the workload, and so stay on one host.
 func (s *Spec) AnonymousVolumes() []string {
 	return slices.DeleteFunc(slices.Clone(s.ImageVolumes), s.Mounts)
 }

@@ -194,7 +194,8 @@ func drawWords(t *rapid.T, s *Spec) {
 			rapid.Uint16Range(0, VolumeEveryMax).Draw(t, "every"), rapid.Uint8().Draw(t, "keep"),
 			rapid.Uint32Range(0, VolumeFreezeMax).Draw(t, "freeze"), rapid.Uint32Range(0, 1<<20).Draw(t, "size"),
 			rapid.Uint16Range(0, VolumeHistoryMax).Draw(t, "history"), false,
-		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, false, 0, false, "", false}
+		}, VolumeOrigin{rapid.SampledFrom([]Anonymity{NotAnonymous, AnonymousFile, AnonymousImage}).Draw(t, "origin"), rapid.SampledFrom([]string{"", "a"}).Draw(t, "alias")},
+			rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, false, 0, false, "", false}
 	}))
 	if len(s.Volumes) > 0 && rapid.Bool().Draw(t, "shared") {
 		s.Group = anyName.Draw(t, "group")
@@ -256,7 +257,7 @@ func fullService() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1,
 		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"},
-		State:      State{Incarnation: 1, Recreation: 1, Stop: Stop{LastCells: []uint64{0, 7}}},
+		State:      State{Incarnation: 1, Recreation: 1, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{0, 7}}},
 		HostMounts: []HostMount{{Path: "/etc/localtime", Target: "/t", ReadOnly: true}},
 		Container: Container{
 			Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}, UnsetVariables: []string{"A"}, Dropped: []string{"BPF"},

@@ -16,6 +16,8 @@ type recordCodec struct {
 // recordCodecs lists the critical records from type 0x89 on, in ascending order. Numbers are uvarints.
 var recordCodecs = []recordCodec{
 	{0x89, encodeFamilies, decodeFamilies},
+	{0x8c, encodeVolumeOrigins, decodeVolumeOrigin},
+	flagRecord(0x8d, func(s *Spec) *bool { return &s.HasImplicitVolumes }),
 	numberRecord(0x90, func(s *Spec) *uint32 { return &s.Container.ShmMiB }),
 	textRecord(0x91, func(s *Spec) *string { return &s.Container.WorkDir }),
 	textRecord(0x92, func(s *Spec) *string { return &s.Container.Hostname }),

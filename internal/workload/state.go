@@ -9,6 +9,9 @@ type State struct {
 	Recreation uint8
 	// Incarnation tells a workload from a deleted one with the same name.
 	Incarnation uint16
+	// HasImplicitVolumes is set once the service mounts a volume that its file does not name so. A CLI that lacks this field
+	// would start the service without that data, so hosts refuse a spec that clears it.
+	HasImplicitVolumes bool
 	Stop
 
 	// RestoreID identifies the last restore of the project, or is 0. A later one has a higher ID, and ends all revisions with

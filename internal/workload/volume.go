@@ -14,6 +14,7 @@ import (
 type Volume struct {
 	Name, MountPath string
 	VolumeOptions
+	VolumeOrigin
 	ReadOnly bool
 	NoCopy   bool // an empty volume does not get the files of the image
 	// AwaitData is the number of replicas, counting from the first, whose volume is never created empty. Their instances
@@ -70,7 +71,8 @@ const (
 )
 
 const volumeUsage = "NAME /PATH [every=60s] [keep=4] [history=168h] [size=10gb] [freeze=5s] [read_only=true] " +
-	"[write_back=false] [copy=false] [subpath=PATH] [from=PATH|import=/HOST-PATH] [file=true] [await_data=REPLICAS|await_import=REPLICAS]"
+	"[write_back=false] [copy=false] [subpath=PATH] [from=PATH|import=/HOST-PATH] [file=true] [await_data=REPLICAS|await_import=REPLICAS] " +
+	"[anonymous=file|image] [alias=NAME]"
 
 // GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
 func (s *Spec) GroupName(key string) string {
@@ -150,6 +152,10 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 		case "await_data", "await_import":
 			v.OnlyImport = name == "await_import"
 			v.AwaitData = uint16(r.number(value, 1, math.MaxUint16, "a number of replicas from 1 to 65535"))
+		case "anonymous":
+			v.Anonymous = r.anonymity(value)
+		case "alias":
+			v.Alias = value.Text
 		case "size":
 			v.SizeMiB = r.mebibytes(value)
 		default:
@@ -215,12 +221,13 @@ func (v Volume) words() []string {
 		words = append(words, "await_data="+strconv.Itoa(int(v.AwaitData)))
 	}
 
-	return words
+	return append(words, v.VolumeOrigin.words()...)
 }
 
 func (s *Spec) checkVolumeOptions(l *problems) {
 	s.checkReplication(l)
 	s.checkFailover(l)
+	s.checkVolumeOrigins(l)
 	l.need(s.Group == "" || ValidName(s.Group), "group", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
 		s.Group, NameLengthMax)
 	l.need(s.Group == "" || len(s.Volumes) > 0, "group", "a group shares volumes, expected at least one volume")
@@ -253,6 +260,7 @@ func (s *Spec) clearReplication() {
 	s.FailoverAfterSeconds, s.MaxLossSeconds = 0, 0
 	for i := range s.Volumes {
 		s.Volumes[i].VolumeOptions = VolumeOptions{}
+		s.Volumes[i].VolumeOrigin = VolumeOrigin{}
 	}
 }
 

@@ -18,6 +18,10 @@ var (
 		"A move from Docker has failed or was interrupted. Colloid does not run the project, and Docker's containers may be stopped.",
 		"On the Docker host, repeat `colloid up`, or return to Docker with `colloid moved abandon PROJECT`.")
 
+	AlarmReleaseRefused = defineAlarm("release-refused",
+		"`colloid up` has refused the new version of a project that was down, and has started the previous release instead.",
+		"Repeat `colloid up`, and follow the advice of its refusal. The next deploy that succeeds clears the alarm.")
+
 	AlarmRestoreInterrupted = defineAlarm("restore-interrupted",
 		"A restore was interrupted, so its project stays stopped.",
 		"Finish the restore with `colloid restore PROJECT --finish`, or undo it with `--abort`.")

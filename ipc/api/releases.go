@@ -51,6 +51,9 @@ type Release struct {
 	// Outcome is stored before a command replaces this release. While it is current, clients derive it from the status.
 	Outcome   ReleaseOutcome `json:"outcome"`
 	Revisions []Revision     `json:"revisions,omitempty"`
+	// Refused names the refusals because of which `up` has started this release again, in place of a new one. It is stored with
+	// Outcome.
+	Refused []string `json:"refused,omitempty"`
 	// RestorePlan is set if this is not a release yet, but what the CLI needs to continue a restore. It has no number, is not
 	// listed, and is removed some minutes after the restore has ended.
 	RestorePlan []byte `json:"restore_plan,omitempty"`

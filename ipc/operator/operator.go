@@ -27,6 +27,7 @@ const (
 	OperationPrune   = "prune"   // Image for each one that was removed
 	OperationResolve = "resolve" // Resolved; Reference is an image or a module URL
 	OperationMissing = "missing" // Blobs; Missing
+	OperationFiles   = "files"   // Reference, with a digest, and Paths; Progress, then Files
 	OperationCheck   = "check"   // Spec and Launch; Denial, Lacks and Paths
 )
 
@@ -47,6 +48,8 @@ type Request struct {
 	DigestOnly bool `json:"digest_only,omitempty"`
 	// Prefixes, if any, limits the names below localhost/ that OperationLoad may set. The relay sets it for a deploy key.
 	Prefixes []string `json:"prefixes,omitempty"`
+	// Paths lists directories of an image for OperationFiles.
+	Paths []string `json:"paths,omitempty"`
 }
 
 // Reply is one part of a response. A reply with Error set is the last.
@@ -61,6 +64,8 @@ type Reply struct {
 	Denial   string    `json:"denial,omitempty"`  // why host policy does not admit the spec
 	Lacks    []string  `json:"lacks,omitempty"`   // the statements that host policy lacks for the spec
 
+	// Files has a hash of the files below each of the request's Paths. It leaves out a path that has no regular file.
+	Files map[string]string `json:"files,omitempty"`
 	// Paths has the problems of the host paths that the spec mounts, by path.
 	Paths map[string]PathProblem `json:"paths,omitempty"`
 }

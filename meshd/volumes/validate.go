@@ -18,6 +18,10 @@ func (c *Controller) validate(key string, value []byte) error {
 	}
 
 	c.readSpecs()
+	if old := c.specs[key]; old != nil && old.HasImplicitVolumes && !spec.HasImplicitVolumes {
+		return fmt.Errorf("%s keeps the data of its image's VOLUME in a volume, which this version of the CLI would not mount\n"+
+			"  Upgrade the CLI.", key)
+	}
 	if err := c.checkGroupChange(key, spec); err != nil {
 		return err
 	}

@@ -169,6 +169,7 @@ func (c *Cluster) recordRelease(host string, payload []byte) ([]byte, error) {
 
 	if i := slices.IndexFunc(c.Releases, func(r api.Release) bool { return r.ID == release.ID }); i >= 0 {
 		c.Releases[i].Outcome = cmp.Or(release.Outcome, c.Releases[i].Outcome)
+		c.Releases[i].Refused = release.Refused
 		return nil, nil
 	}
 	if len(release.Revisions) == 0 || len(release.RestorePlan) > 0 {
@@ -203,7 +204,7 @@ func (c *Cluster) serve(host string, connection net.Conn) {
 			return
 		}
 
-		if api.Code(code) == api.CodeStreamOpen && c.Terminal != nil {
+		if api.Code(code) == api.CodeStreamOpen && (c.Terminal != nil || opensSnapshots(payload)) {
 			c.serveVolumeStreams(host, connection)
 			return
 		}

@@ -106,6 +106,8 @@ type Cluster struct {
 	Volumed      func(host string, q *volumepb.Request) []*volumepb.Summary
 	// TakesSnapshots lets a request for a new snapshot succeed, as it does with a Terminal.
 	TakesSnapshots bool
+	// FailsSnapshots fails the snapshots before a release or a job, which otherwise succeed.
+	FailsSnapshots bool
 
 	// Faults.
 	Down            []string // hosts that refuse logins

@@ -25,6 +25,9 @@ type Runnerd struct {
 	References    []string // the names of every stored image; nil echoes the request
 	LacksDigests  bool     // the registry has no image that a request names by its digest
 
+	// Files has the hashes of the files in an image, by its digest (sha256:...) and their path.
+	Files map[string]map[string]string
+
 	Refuse string // if set, every request fails with this error
 	Usage  bool   // the refusal is a usage error
 	Some   bool   // one image precedes the refusal
@@ -110,6 +113,10 @@ func (c *Cluster) answerRunnerd(host string, q operator.Request, file *os.File, 
 		var resolved operator.Resolved
 		resolved, err = reply(c, host, "resolve", r.resolve(q))
 		each(operator.Reply{Resolved: &resolved})
+
+	case operator.OperationFiles:
+		_, digest, _ := strings.Cut(q.Reference, "@")
+		each(operator.Reply{Files: r.Files[digest]})
 
 	case operator.OperationLoad:
 		content, _ := io.ReadAll(file)

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/internal/control/protocol"
@@ -43,6 +44,12 @@ func (c *Cluster) serveStream(host string, connection net.Conn, payload []byte) 
 	frames := api.AppendStreamData(nil, open.Handle, data)
 	_, _ = connection.Write(api.AppendFrame(frames, byte(api.CodeStreamClose), end.Append(nil)))
 	time.Sleep(time.Millisecond) // the client may still be writing its request
+}
+
+// opensSnapshots reports whether a stream is one of those on which a release snapshots all its volumes at once.
+func opensSnapshots(payload []byte) bool {
+	open, _ := api.ParseStreamOpen(payload)
+	return open.Kind == api.StreamVolume && strings.HasPrefix(open.Name, api.VolumeStreamOwn)
 }
 
 // serveVolumeStreams answers the requests of any number of streams to volumed, until the client hangs up.
@@ -80,8 +87,13 @@ func (c *Cluster) streamReply(host string, open api.StreamOpen, request *volumep
 		}
 
 		answer := &volumepb.Reply{Done: true, Snapshots: snapshots}
-		if (c.Terminal != nil || c.TakesSnapshots) && len(snapshots) > 0 {
+		precedesChange := request.GetReason() == volumepb.ReasonBeforeRelease || request.GetReason() == volumepb.ReasonBeforeRun
+		switch {
+		case precedesChange && c.FailsSnapshots:
+		case (c.Terminal != nil || c.TakesSnapshots) && len(snapshots) > 0:
 			answer.Result = snapshots[0]
+		case precedesChange:
+			answer.Result = &volumepb.Summary{Id: []byte{0xcc}}
 		}
 		_ = volumepb.NewConn(&data).Send(answer)
 		return data.Bytes()

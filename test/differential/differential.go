@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
+	"errors"
 	"os"
 	"os/exec"
 	"path"
@@ -41,6 +42,25 @@ type Difference struct {
 	Colloid string
 	// Text is the reason or, if the case is refused or announced, a part of apply's message.
 	Text string
+	// Spares says why an announced case that runs differently leaves no data stale or lost.
+	Spares string
+}
+
+// dataProjects are the projects, besides the MovedProjects, whose every case is about data.
+var dataProjects = []string{"lifetimes", "survival"}
+
+// checkAnnounced fails for a difference in data that only a message accompanies. A script does not read messages, so Colloid has to
+// do what Docker does, or to refuse. Any announced case that runs differently counts, unless its entry says why it is harmless.
+func (d Difference) checkAnnounced(project string) error {
+	if d.Result != Announced || d.Colloid == "" {
+		return nil
+	}
+
+	isAboutData := path.Dir(project) == "moved" || slices.Contains(dataProjects, project) || strings.HasPrefix(d.Colloid, "exit 0")
+	if isAboutData || d.Spares == "" {
+		return errors.New("a warning is no fix for a difference in data: behave as Docker does, or refuse")
+	}
+	return nil
 }
 
 // Side is a system that runs projects.
@@ -64,12 +84,12 @@ func (s Side) Run(t testing.TB, project string) (cases, messages string) {
 	command := s.command(ctx, t, project)
 	command.WaitDelay = time.Second
 
-	var output, errors bytes.Buffer
+	var output, said bytes.Buffer
 	command.Stdout = &output
-	command.Stderr = &errors
+	command.Stderr = &said
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("messages:\n%s", &errors)
+			t.Logf("messages:\n%s", &said)
 		}
 	})
 
@@ -78,7 +98,7 @@ func (s Side) Run(t testing.TB, project string) (cases, messages string) {
 		t.Errorf("%s.sh: %v", project, err)
 	}
 
-	return output.String(), errors.String()
+	return output.String(), said.String()
 }
 
 // command prepares a run of a project's script, in an empty directory with the project's name.
@@ -122,6 +142,10 @@ func (s Side) Compare(t testing.TB, project string) {
 	for name, docker := range recorded(t, project) {
 		want := docker
 		difference, differs := listed[name]
+		if err := difference.checkAnnounced(project); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+
 		isSaid := difference.Result == Refused || difference.Result == Announced
 		switch {
 		case differs && difference.Colloid == "":

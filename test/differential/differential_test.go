@@ -71,6 +71,28 @@ func startRegistry(t *testing.T, engine *dockerd.Engine) *imagetest.Registry {
 	})
 }
 
+func TestNoDifferenceInDataIsOnlyAnnounced(t *testing.T) {
+	listed := differences(t)
+	for _, project := range append(Projects(t), MovedProjects(t)...) {
+		for name := range recorded(t, project) {
+			if err := listed[name].checkAnnounced(project); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+	}
+
+	for project, stale := range map[string]Difference{
+		"mounts":       {Result: Announced, Colloid: "old"},
+		"habits":       {Result: Announced, Colloid: "exit 0 old", Spares: "an excuse"},
+		"lifetimes":    {Result: Announced, Colloid: "old", Spares: "an excuse"},
+		"moved/photos": {Result: Announced, Colloid: "old", Spares: "an excuse"},
+	} {
+		if stale.checkAnnounced(project) == nil {
+			t.Errorf("%s may have %+v", project, stale)
+		}
+	}
+}
+
 const (
 	referencePath = "../../docs/reference/docker-compatibility.md"
 	tablesBegin   = "<!-- Generated from test/differential by make docs. -->\n"

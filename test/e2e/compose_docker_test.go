@@ -97,7 +97,7 @@ services:
 `
 
 // Neither a restart nor an update may move a service away from its files, and they survive a restart of all daemons.
-// The image is given by its digest.
+// The image is given by its digest. Its VOLUME stays on the host, because the service is first deployed with two containers.
 func TestComposeFilesStayWithTheirService(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
@@ -107,7 +107,9 @@ func TestComposeFilesStayWithTheirService(t *testing.T) {
 
 	file := filepath.Join(t.TempDir(), "compose.yaml")
 	n.check(os.WriteFile(file, fmt.Appendf(nil, countingProject, n.in("volume@"+digest.String())), 0o644))
-	n.prints(0, `volumes: ["/owned"]`, "up", "-f", file, "--wait")
+	n.prints(0, "VOLUME /owned stays on one host", "up", "-f", file, "--no-start", "--scale", "app=2")
+	n.run(n.Cells[0], 0, "up", "-f", file, "--wait")
+	n.prints(0, "VOLUME /owned stays on one host", "status")
 	n.run(n.Cells[0], 0, "restart", "shop", "--wait")
 	n.logs("shop-app", "starts 4")
 
@@ -158,7 +160,7 @@ func TestComposeFilesAfterAPowerCutAndAFullDisk(t *testing.T) {
 
 	const count = "echo $(colloid exec app -- grep -c '' /tmp/starts /owned/starts)"
 	f.write("compose.yaml", fmt.Sprintf(countingProject, n.in("volume:1")))
-	f.shell("colloid up --wait")
+	f.shell("colloid up --no-start --scale app=2; colloid up --wait") // the image's VOLUME stays on the host
 	n.check(cell.PowerOff())
 	boot()
 	f.until(count, "/tmp/starts:2 /owned/starts:2")
@@ -212,6 +214,7 @@ func TestEditsKeepAServiceWithItsImageVolume(t *testing.T) {
 	}
 
 	write("")
+	n.run(n.Cells[0], 0, "up", "-f", file, "--no-start", "--scale", "app=2") // the image's VOLUME stays on the host
 	n.run(n.Cells[0], 0, "up", "-f", file, "--wait")
 	n.run(n.Cells[0], 0, "stop", "shop", "--wait")
 	n.run(n.Cells[0], 0, "start", "shop", "--wait")

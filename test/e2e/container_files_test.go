@@ -23,6 +23,7 @@ func TestAlarmNamesTheContainerThatTakesTheDisk(t *testing.T) {
 
 	file := filepath.Join(t.TempDir(), "compose.yaml")
 	n.check(os.WriteFile(file, []byte("{name: shop, services: {db: {init: true, image: '"+n.in("db:1")+"'}}}"), 0o600))
+	n.run(cell, 0, "-f", file, "up", "--no-start", "--scale", "db=2") // the image's VOLUME stays on the host
 	n.run(cell, 0, "-f", file, "up", "-d")
 
 	hasAlarm := func(text string) func(*api.Status) bool {

@@ -80,6 +80,7 @@ volumes: {pages: {}}
 `
 
 // Each refusal comes last in the output, and leaves the site running. Once all are resolved, the edge takes the proxy's place.
+// The anonymous volume moves, although the file does not declare it.
 func TestMoveRefusesWhatWouldBreak(t *testing.T) {
 	testenv.Full(t)
 	needDockerHost(t)
@@ -105,9 +106,8 @@ func TestMoveRefusesWhatWouldBreak(t *testing.T) {
 		h.asRoot("docker exec blog-web-1 true")
 	}
 
-	refuses("the service tool, which the Compose files lack", "web keeps data at /cache", "    - /cache", "the container backup also uses",
+	refuses("the service tool, which the Compose files lack", "the container backup also uses",
 		"the container proxy shares the network proxy", "--force")
-	h.writeFile("blog/compose.yaml", strings.Replace(blogProject, "      - pages", "      - /cache\n      - pages", 1))
 	h.asRoot("docker rm -f blog-tool-1 backup; docker network disconnect proxy proxy")
 	refuses("need port 80")
 

@@ -80,7 +80,9 @@ func (v *Server) watchOperator(ctx context.Context, opened trust.Operator, stop 
 }
 
 // deployOperations are the requests to runnerd that building and applying a project needs.
-var deployOperations = []string{operator.OperationCheck, operator.OperationLoad, operator.OperationMissing, operator.OperationResolve}
+var deployOperations = []string{
+	operator.OperationCheck, operator.OperationFiles, operator.OperationLoad, operator.OperationMissing, operator.OperationResolve,
+}
 
 // deployStreams are the kinds of stream that a deploy key may open to its workloads. runnerd also checks the grant of an
 // exec.

@@ -19,8 +19,12 @@ func TestEveryCommandKeepsTheStateOfAWorkload(t *testing.T) {
 
 	for _, command := range []string{apply, apply + " --force", fromFile, rollback + " --yes", "scale shop-db=2 --wait=false"} {
 		l := newLaptop(t)
-		l.Runnerd.Volumes = []string{"/data"}
 		l.must(apply, service("db", ""))
+		l.Runnerd.Volumes = []string{"/data"}
+		l.Runnerd.Generation = "an image with a VOLUME"
+		l.must(apply+" --pull", service("db", ""))
+		l.Releases = l.Releases[:1]
+		l.Releases[0].Number = 1
 
 		old := l.Held(key)
 		l.Drop(key)

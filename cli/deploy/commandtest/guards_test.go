@@ -77,7 +77,7 @@ func scenarios() []scenario {
 			before:     db(""), after: db("network shop-x-net"), through: []string{rollback, withData},
 		},
 		{
-			code: plan.CodeDataHidden, level: refuse, says: "would not have the data", prepare: hasCache,
+			code: plan.CodeDataHidden, level: refuse, says: "would not have the data",
 			before: service("db", mounted), after: service("db", "volumes: ['data:/data', /cache]"), through: []string{apply, fromFile, take, rollback},
 		},
 		{
@@ -106,7 +106,7 @@ func scenarios() []scenario {
 			after: db(guarded), through: []string{dataFrom + " --dry-run", dataFrom}, spares: []string{restore},
 		},
 		{
-			code: plan.CodeDataLeft, level: refuse, says: "may move the service to another host", prepare: hasCache,
+			code: plan.CodeDataLeft, level: refuse, says: "may move the service to another host",
 			before: service("db", ""), after: service("db", mounted), through: []string{apply, fromFile, rollback}, spares: forced[:2],
 		},
 		{
@@ -115,6 +115,26 @@ func scenarios() []scenario {
 				s.Volumes = []api.VolumeStatus{{Name: "shop-old-0", Replication: api.ReplicationSync, Replicas: []api.VolumeReplica{{}}}}
 			}),
 			after: service("db", mounted), through: []string{apply, run}, spares: forced[:1],
+		},
+		{
+			code: plan.CodeVolumeDropped, level: refuse, says: "would start without its data in /cache", prepare: hasCache,
+			before: service("db", ""), after: service("db", "tmpfs: [/cache]"), through: []string{apply, apply + " --force", fromFile},
+			spares: []string{apply + " --accept drop-volume"},
+		},
+		{
+			code: plan.CodeVolumeScaled, level: refuse, says: "can have only one container", prepare: hasCache,
+			before: service("db", ""), after: service("db", "scale: 2"), through: []string{apply, apply + " --force", fromFile, "scale shop-db=2"},
+		},
+		{
+			code: plan.CodeVolumeMissing, level: refuse, says: "external volume data does not exist",
+			before: service("db", ""), after: strings.Replace(service("db", mounted), "{}", "{external: true}", 1),
+			through: []string{apply, apply + " --force", fromFile, run + " true"}, spares: []string{apply + " --accept new-volume"},
+		},
+		{
+			code: plan.CodeOldFiles, level: refuse, says: "has other files in /libs",
+			prepare: func(l *laptop) { l.publish("", map[string]string{"/libs": "new"}) },
+			before:  strings.Replace(service("db", "volumes: [/libs]"), ":1'", ":0'", 1), after: service("db", "volumes: [/libs]"),
+			through: []string{dryRun, apply}, spares: []string{apply + " --accept old-files"},
 		},
 		{
 			code: plan.CodeSecondWriter, level: refuse, says: "a second copy",
@@ -352,7 +372,7 @@ func (s scenario) newLaptop(t *testing.T) *laptop {
 func (s scenario) revisions(t *testing.T) (revisions []api.Revision) {
 	l := s.newLaptop(t)
 	if isCompose(s.after) {
-		l.must(apply+" --force", s.after)
+		l.must(apply+" --force --accept new-volume", s.after)
 		return l.Releases[0].Revisions
 	}
 
@@ -372,6 +392,10 @@ func (s scenario) deployBefore(t *testing.T) clitest.State {
 	switch s.code {
 	case plan.CodeUnsigned:
 		l.Store.Heads[key] = []*trust.Statement{trusttest.Sign(l.Store, "stranger", key, l.Store.Heads[key][0].Value)}
+	case plan.CodeDataHidden, plan.CodeDataLeft: // a later image has declared it
+		l.change(l.WorkloadKeys()[0], func(spec *workload.Spec) { spec.ImageVolumes = []string{"/cache"} })
+	case plan.CodeOldFiles:
+		l.must(down, s.before)
 	case plan.CodeHostReplaced:
 		spec := l.Held("spread.blog-web")
 		l.Drop("spread.blog-web")

@@ -25,6 +25,9 @@ type Request struct {
 	Project   *compose.Project
 	Workloads []plan.Desired // the selected services, whose images need not be pinned
 
+	// Declare gives a new service with one container a volume at a path, in its spec. It returns the workload's key, which may change.
+	Declare func(name, path string) (key string)
+
 	// MayMove is set for `colloid up`. Any other command is refused where that one would move the project.
 	MayMove bool
 	// OnlyWarns is set for a command that must not ask Docker, because its file may come from anyone.
@@ -120,6 +123,7 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 			"  To move that project with its data, run `colloid up`. To start without that data, run `colloid up --start-empty`.")
 	}
 
+	m.declareAnonymousVolumes()
 	if err := m.check(ctx, state); err != nil {
 		return nil, m.withUnfinished(err)
 	}

@@ -35,6 +35,7 @@ func (m *Move) Run(ctx context.Context, s *client.Session, goal plan.Goal, d *de
 	}
 	defer unlock()
 
+	m.followKinds(goal)
 	state, err := m.readState(s)
 	if err != nil {
 		return err

@@ -233,7 +233,7 @@ func (s *survey) checkNames() {
 	}
 }
 
-// checkUndeclared refuses to leave data behind in a volume that the file does not mount, such as that of an image's VOLUME.
+// checkUndeclared refuses to leave data behind in a volume that the file does not mount, such as the VOLUME of a job's image.
 func (s *survey) checkUndeclared() error {
 	for _, c := range s.own {
 		d := s.workloadOf(c)

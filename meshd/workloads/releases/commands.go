@@ -116,7 +116,7 @@ func (c *Controller) storeOutcome(described api.Release) {
 		if r.id == described.ID {
 			updated := r.header // r mirrors the store, which may refuse the write
 			updated.Outcome = uint8(max(0, slices.Index(outcomes, described.Outcome)))
-			c.host.Publish(r.key(), updated.encode())
+			c.host.Publish(r.key(), append(updated.encode(), strings.Join(validRefusals(described.Refused), " ")...))
 			return
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -30,7 +31,7 @@ const (
 // outcomes lists the outcomes by their stored number.
 var outcomes = []api.ReleaseOutcome{api.ReleaseUnproven, api.ReleaseGood, api.ReleaseFailed}
 
-// header is the value of a release's key, in big-endian order.
+// header is the value of a release's key, in big-endian order. The names in api.Release.Refused may follow, between spaces.
 type header struct {
 	Body    [32]byte // digest of an api.Release in JSON
 	Number  uint32
@@ -47,6 +48,7 @@ type release struct {
 	header
 	project, id string
 	writer      wire.CellID
+	refused     []string
 	images      [][32]byte    // empty until the body has arrived
 	lastUsed    clock.Instant // when the project was last seen to have a workload
 }
@@ -108,9 +110,10 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 
 	if register, found := c.host.Store().Get(name); found {
 		dot, value, _ := register.Latest()
-		_, err := binary.Decode(value, binary.BigEndian, &r.header)
+		size, err := binary.Decode(value, binary.BigEndian, &r.header)
 		if err == nil && int(r.Outcome) < len(outcomes) {
 			r.writer = dot.Actor
+			r.refused = validRefusals(strings.Fields(string(value[size:])))
 			c.load(r)
 			list = append(list, r)
 		}
@@ -164,6 +167,7 @@ func (c *Controller) open(r *release) (described api.Release, ok bool) {
 	described.Project = r.project
 	described.Number = r.Number
 	described.Outcome = outcomes[r.Outcome]
+	described.Refused = r.refused
 	return described, true
 }
 

@@ -3,6 +3,7 @@ package releases
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -126,4 +127,25 @@ func FuzzRelease(f *testing.F) {
 		cell.Call(api.CodeRecordRelease, body)
 		cell.Call(api.CodeKeepSecrets, body)
 	})
+}
+
+func TestRefusalRaisesAnAlarmUntilTheNextOutcome(t *testing.T) {
+	f := newFixture()
+	f.record(t, 1, api.ReleaseGood)
+	alarmsAfter := func(refused ...string) []api.Alarm {
+		payload, _ := json.Marshal(api.Release{Project: "shop", ID: fmt.Sprintf("%016x", 1), Refused: refused})
+		f.Call(api.CodeRecordRelease, payload)
+		f.Run(0)
+
+		status := &api.Status{Workloads: []api.WorkloadStatus{{Key: "spread.web", Project: "shop"}}}
+		f.controller.statusPage(status, "")
+		return status.Alarms
+	}
+
+	if alarms := alarmsAfter("old-files", "\x1b"); len(alarms) != 1 || !strings.Contains(alarms[0].Text, "(old-files)") {
+		t.Errorf("a refusal raises %v", alarms)
+	}
+	if alarms := alarmsAfter(); len(alarms) > 0 {
+		t.Errorf("%v has not cleared", alarms)
+	}
 }

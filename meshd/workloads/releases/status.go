@@ -19,6 +19,7 @@ func (c *Controller) statusPage(status *api.Status, _ string) {
 	}
 
 	c.lowerAlarms(status)
+	c.raiseRefusals(status)
 }
 
 // lowerAlarms replaces the critical alarm of a failed job by a warning once its project has been rolled back. The

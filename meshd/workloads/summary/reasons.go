@@ -70,11 +70,19 @@ func whyUnknown(instance api.InstanceInfo) string {
 const TextNoRestart = ", will not be restarted"
 
 // Notes warns about limits in spec that are not enforced.
-func Notes(spec *workload.Spec) []string {
-	if spec == nil || spec.DiskMiB == 0 || spec.Runtime != workload.RuntimeProcess {
+func Notes(spec *workload.Spec) (notes []string) {
+	if spec == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("disk limit of %d MiB not enforced: it is used only for placement", spec.DiskMiB)}
+
+	if spec.DiskMiB > 0 && spec.Runtime == workload.RuntimeProcess {
+		notes = append(notes, fmt.Sprintf("disk limit of %d MiB not enforced: it is used only for placement", spec.DiskMiB))
+	}
+	if paths := spec.AnonymousVolumes(); len(paths) > 0 {
+		notes = append(notes, fmt.Sprintf("the image's VOLUME %s stays on one host, and is not backed up; to replicate it, save its files "+
+			"with `colloid cp`, mount a volume there, run `colloid up --force`, and copy the files back", strings.Join(paths, ", ")))
+	}
+	return notes
 }
 
 // endedReason explains why an instance exited, or names the cell to ask if the reason did not fit in its endpoint.

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/image"
 )
 
 const (
@@ -85,7 +86,7 @@ func seedVolume(rootfs, mountPath, place string, owners backend.Owners, refill b
 		return err
 	}
 
-	source, err := openInImage(rootfs, mountPath)
+	source, err := image.OpenDirectory(rootfs, mountPath)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
 		return nil
 	} else if err != nil {
@@ -191,25 +192,6 @@ func moveEntries(from, to string) error {
 	}
 
 	return os.RemoveAll(from)
-}
-
-// openInImage opens a directory, resolving symbolic links as the container would.
-func openInImage(rootfs, path string) (*os.Root, error) {
-	root, err := os.Open(rootfs)
-	if err != nil {
-		return nil, err
-	}
-	defer root.Close()
-
-	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
-		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
-	fd, err := unix.Openat2(int(root.Fd()), path, &how)
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(fd)
-
-	return os.OpenRoot(fmt.Sprint("/proc/self/fd/", fd))
 }
 
 // copier copies one directory of an image.

@@ -278,7 +278,10 @@ func (f *fetcher) resolve(ctx context.Context) ([]byte, Outcome, error) {
 		outcome.Architectures = []string{parsed.Architecture}
 		outcome.Volumes = parsed.Volumes
 	} else {
-		outcome.Volumes = f.volumesOf(ctx, document)
+		outcome.Volumes, err = f.volumesOf(ctx, document)
+		if err != nil {
+			return nil, outcome, err
+		}
 	}
 
 	return text, outcome, nil
@@ -438,24 +441,31 @@ func (f *fetcher) retry(ctx context.Context, try func() error) error {
 	}
 }
 
-// volumesOf returns the VOLUME paths of a multi-platform image. They only feed a warning, so errors are ignored.
-func (f *fetcher) volumesOf(ctx context.Context, index *manifest.Document) []string {
+// volumesOf returns the VOLUME paths of a multi-platform image. They decide which data is replicated, so a download must not fail
+// unnoticed. An image that this host could not run has none.
+func (f *fetcher) volumesOf(ctx context.Context, index *manifest.Document) ([]string, error) {
 	chosen, err := index.Select(f.job.Architecture)
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 
-	text, _ := f.document(ctx, "/manifests/"+chosen.Digest.String(), chosen.Digest)
+	text, err := f.document(ctx, "/manifests/"+chosen.Digest.String(), chosen.Digest)
+	if err != nil {
+		return nil, err
+	}
 	document, err := manifest.Parse(text)
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 
-	text, _ = f.config(ctx, document)
+	text, err = f.config(ctx, document)
+	if err != nil {
+		return nil, err
+	}
 	config, _, _, err := manifest.ParseConfig(text, len(document.Layers))
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 
-	return config.Volumes
+	return config.Volumes, nil
 }

@@ -54,38 +54,16 @@ writing to a mounted file:
   result: announced
   colloid: "no"
   text: "IS READ-ONLY; add :ro to confirm"
-an edit of a mounted file before the next apply:
-  result: announced
-  colloid: site
-  text: as a copy, which each deploy updates
-writes reach the local directory:
-  result: announced
-  colloid: "no"
-  text: filled from that directory only once
+  spares: The write fails
 writable directory that does not exist:
   result: announced
   colloid: index.html
   text: If the directory is missing, the volume is filled from the image
-an anonymous volume in run:
-  result: announced
-  colloid: service
-  text: which `run` shares and `delete` keeps
-an anonymous volume after run:
-  result: announced
-  colloid: job service
-  text: which `run` shares and `delete` keeps
-an anonymous volume in run while stopped:
-  result: announced
-  colloid: job service
-  text: which `run` shares and `delete` keeps
-an anonymous volume after stop and start:
-  result: announced
-  colloid: job service
-  text: which `run` shares and `delete` keeps
+  spares: There is no data yet
 a VOLUME after down and up:
   result: intended
   colloid: service
-  text: &keptVolume "`down` deletes no data, so the next container finds the files in the `VOLUME`s of its image again"
+  text: &keptVolume "`down` deletes no data, so the next container finds its anonymous volumes again. `up` refuses a new image whose files they would hide"
 files after down and up:
   result: intended
   colloid: /tmp/starts:1 /owned/starts:7 /data/starts:2 /scratch/starts:1 /tmp/starts:1 /owned/starts:1
@@ -95,13 +73,9 @@ files after removing the last volume:
   colloid: /tmp/starts:1 /owned/starts:8 /scratch/starts:1
   text: *keptVolume
 an anonymous volume after down and up:
-  result: announced
-  colloid: job service
-  text: which `run` shares and `delete` keeps
-the local directory after run:
-  result: announced
-  colloid: local
-  text: stay in the cluster, and do not appear in
+  result: intended
+  colloid: service
+  text: *keptVolume
 
 privileged:
   result: refused
@@ -202,9 +176,6 @@ a random host port:
 ipam:
   result: announced
   text: "has no effect: addresses come from the range in bpfd.policy"
-external volume:
-  result: announced
-  text: "it starts empty unless the cluster has it, or a move from Docker fills it"
 a directory of the host:
   result: announced
   text: "/srv/media stays on host1, so the service cannot fail over, and Colloid does not back up these files"
@@ -224,46 +195,36 @@ a mounted file keeps its time:
   result: announced
   colloid: "no"
   text: "Copies do not keep their modification times"
+  spares: Only the time differs
 cap_add SYS_ADMIN:
   result: announced
   colloid: "no"
   text: "SYS_ADMIN is dropped, because Colloid never grants it"
+  spares: The call fails
 mode of a tmpfs over a directory of the image:
   result: announced
   colloid: "0:1777 0:1777"
   text: "has mode 1777, even if the image has another mode there"
+  spares: A tmpfs begins empty
 writing with volumes_from ro:
   result: announced
   colloid: "no"
   text: "are read-only, although some versions of Docker Compose ignore :ro in volumes_from"
+  spares: The write fails
 creating a device node:
   result: announced
   colloid: "no"
   text: "a container cannot create device nodes. List the device under `devices`"
+  spares: The call fails
 the host name is in /etc/hosts without a network:
   result: announced
   colloid: "yes"
   text: "its own host name resolves to 127.0.1.1"
-a script that archives a data directory:
-  result: announced
-  colloid: "exit 0 old"
-  text: "is stale, and no service sees its changes"
-a script that dumps into a mounted directory:
-  result: announced
-  colloid: "exit 0"
-  text: "files that the job writes to /backups stay in the cluster"
-a script that restores from a mounted directory:
-  result: announced
-  colloid: "exit 1 new"
-  text: "/backups is a volume in the cluster, and shares no files"
-a script that renews a certificate:
-  result: announced
-  colloid: "exit 0 old"
-  text: "keeps its deployed copy"
+  spares: Only a name differs
 a script that resets a data directory:
-  result: announced
-  colloid: "exit 0 rows"
-  text: "does not exist, but its volume backups-data keeps its data"
+  result: intended
+  colloid: exit 1
+  text: A live directory can be emptied, but not removed, so `rm -r` fails
 logs after down:
   result: intended
   colloid: "yes"
@@ -292,14 +253,17 @@ run after an edit of a dependency:
   result: announced
   colloid: "1"
   text: "keeps its deployed version, which differs from the Compose file"
+  spares: The dependency keeps its settings, and its data is current
 run repeats a completed dependency:
   result: announced
   colloid: "1"
   text: "does not run again once it has completed"
+  spares: The job has run on this data
 start of a named service after down:
   result: announced
   colloid: "db"
   text: "this command replaces the containers that `colloid down` has removed"
+  spares: Only the set of running services differs
 restart of a service whose dependency is stopped:
   result: refused
   colloid: "no"

@@ -32,7 +32,6 @@ list 'in run' run
 
 leave run job
 list 'after run' execute
-see 'the local directory after run' 'ls data'
 
 control stop
 list 'in run while stopped' run

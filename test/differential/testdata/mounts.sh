@@ -75,7 +75,6 @@ see 'a read-only directory inside a volume' 'cat /owned/inner/file'
 see 'writable directory' 'cat /data/file; stat -c %u:%g:%a /data /data/file; touch /data/new'
 see 'writable directory that does not exist' 'ls /www'
 END
-can 'writes reach the local directory' 'test -e data/new'
 
 inside proxy <<'END'
 see 'a shared volume whose reader starts first' 'ls /static'
@@ -83,6 +82,5 @@ can 'writing to a read-only volume' 'touch /static/other'
 END
 
 echo edited >conf/site.conf
-see 'an edit of a mounted file before the next apply' 'execute copies cat /etc/conf.d/site.conf'
 up
 see 'an edit of a mounted file after the next apply' 'execute copies cat /etc/conf.d/site.conf'

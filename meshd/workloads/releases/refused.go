@@ -1,0 +1,35 @@
+package releases
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// refusalsMax bounds the names that follow a release's header.
+const refusalsMax = 8
+
+// validRefusals returns those of some untrusted names that may be stored and shown.
+func validRefusals(names []string) []string {
+	names = slices.DeleteFunc(names, func(name string) bool { return !workload.ValidName(name) })
+	return names[:min(len(names), refusalsMax)]
+}
+
+// raiseRefusals warns of each project that runs its old release because `up` has refused the new one. The script that ran `up`
+// may have nobody who reads its output.
+func (c *Controller) raiseRefusals(status *api.Status) {
+	for _, project := range slices.Sorted(maps.Keys(c.projects)) {
+		newest := c.projects[project][0]
+		at := slices.IndexFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Project == project })
+		if len(newest.refused) == 0 || at < 0 {
+			continue
+		}
+
+		text := project + ": `colloid up` has refused the new version (" + strings.Join(newest.refused, ", ") + "), and has started the previous release"
+		hint := "Repeat `colloid up` in the project's directory, and follow its advice. The next deploy that succeeds clears this alarm."
+		status.Raise(api.AlarmReleaseRefused.Warning(text, hint).ForWorkload(status.Workloads[at].Key))
+	}
+}
