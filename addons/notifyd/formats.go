@@ -87,7 +87,9 @@ const (
 type alert struct {
 	Labels      map[string]string `json:"labels"`
 	Annotations map[string]string `json:"annotations"`
-	EndsAt      time.Time         `json:"endsAt"`
+	// Without StartsAt, Alertmanager takes EndsAt for it. Of the starts of an alert that is repeated, it keeps the first.
+	StartsAt time.Time `json:"startsAt"`
+	EndsAt   time.Time `json:"endsAt"`
 }
 
 func alertmanagerMessage(notifications []api.Notification, now time.Time) message {
@@ -111,6 +113,7 @@ func alertOf(n api.Notification, now time.Time) alert {
 			"code": string(n.Code),
 		},
 		Annotations: map[string]string{"summary": n.Text, "description": description(n)},
+		StartsAt:    now.UTC(),
 		EndsAt:      now.UTC(),
 	}
 	if n.Host != "" {

@@ -158,6 +158,9 @@ func TestAlertmanagerFollowsAnAlarm(t *testing.T) {
 		got := ""
 		for _, a := range alerts {
 			got += a.Labels["severity"] + " on " + a.Labels["instance"]
+			if a.StartsAt.After(time.Now()) {
+				t.Errorf("the alert starts only at %v", a.StartsAt)
+			}
 		}
 
 		if want := []string{"warning on host2", "critical on host2", ""}[i]; got != want {
