@@ -29,7 +29,7 @@ func historyCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := onVolume(a, &cobra.Command{
 		Use:   "history VOLUME",
-		Short: "List snapshots, branches, losses, restores and repairs",
+		Short: "List snapshots, branches, failovers, losses, restores and repairs",
 		Long: `For a synchronous volume, FREES estimates the disk space that deleting only that snapshot would free on each host.
 Data that several snapshots share is freed with the last of them. A protected snapshot is never deleted to make space for
 another volume.`,

@@ -520,6 +520,7 @@ type History struct {
 	Role          Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=colloid.volume.Role" json:"role,omitempty"`            // OWN takes snapshots, FOLLOW only serves requests; RETIRE and DELETE forget the volume
 	EverySeconds  uint32                 `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"` // 0 suspends the schedule
 	Grows         bool                   `protobuf:"varint,8,opt,name=grows,proto3" json:"grows,omitempty"`                                   // the volume has no quota
+	Takeover      *Takeover              `protobuf:"bytes,20,opt,name=takeover,proto3" json:"takeover,omitempty"`                             // the last one by this cell, if meshd has seen it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -589,6 +590,74 @@ func (x *History) GetGrows() bool {
 	return false
 }
 
+func (x *History) GetTakeover() *Takeover {
+	if x != nil {
+		return x.Takeover
+	}
+	return nil
+}
+
+// Takeover is a change of a synchronous volume's owner, for the volume's events.
+type Takeover struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          uint64                 `protobuf:"fixed64,1,opt,name=from,proto3" json:"from,omitempty"`
+	IsFailover    bool                   `protobuf:"varint,2,opt,name=is_failover,json=isFailover,proto3" json:"is_failover,omitempty"` // that cell was unavailable
+	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Takeover) Reset() {
+	*x = Takeover{}
+	mi := &file_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Takeover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Takeover) ProtoMessage() {}
+
+func (x *Takeover) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Takeover.ProtoReflect.Descriptor instead.
+func (*Takeover) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Takeover) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *Takeover) GetIsFailover() bool {
+	if x != nil {
+		return x.IsFailover
+	}
+	return false
+}
+
+func (x *Takeover) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 // HistoryStatus reports on a History. It is sent when the problem changes.
 type HistoryStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -600,7 +669,7 @@ type HistoryStatus struct {
 
 func (x *HistoryStatus) Reset() {
 	*x = HistoryStatus{}
-	mi := &file_volume_proto_msgTypes[3]
+	mi := &file_volume_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -612,7 +681,7 @@ func (x *HistoryStatus) String() string {
 func (*HistoryStatus) ProtoMessage() {}
 
 func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[3]
+	mi := &file_volume_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -625,7 +694,7 @@ func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryStatus.ProtoReflect.Descriptor instead.
 func (*HistoryStatus) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{3}
+	return file_volume_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HistoryStatus) GetGroup() string {
@@ -656,7 +725,7 @@ type Connect struct {
 
 func (x *Connect) Reset() {
 	*x = Connect{}
-	mi := &file_volume_proto_msgTypes[4]
+	mi := &file_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +737,7 @@ func (x *Connect) String() string {
 func (*Connect) ProtoMessage() {}
 
 func (x *Connect) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[4]
+	mi := &file_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +750,7 @@ func (x *Connect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connect.ProtoReflect.Descriptor instead.
 func (*Connect) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{4}
+	return file_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Connect) GetTag() uint64 {
@@ -737,7 +806,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_volume_proto_msgTypes[5]
+	mi := &file_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +818,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[5]
+	mi := &file_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +831,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{5}
+	return file_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Scope) GetGroup() string {
@@ -831,7 +900,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_volume_proto_msgTypes[6]
+	mi := &file_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +912,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[6]
+	mi := &file_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +925,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{6}
+	return file_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Event) GetAcknowledged() uint64 {
@@ -951,7 +1020,7 @@ type Host struct {
 
 func (x *Host) Reset() {
 	*x = Host{}
-	mi := &file_volume_proto_msgTypes[7]
+	mi := &file_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -963,7 +1032,7 @@ func (x *Host) String() string {
 func (*Host) ProtoMessage() {}
 
 func (x *Host) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[7]
+	mi := &file_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -976,7 +1045,7 @@ func (x *Host) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Host.ProtoReflect.Descriptor instead.
 func (*Host) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{7}
+	return file_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Host) GetSoftware() string {
@@ -1026,7 +1095,7 @@ type Dial struct {
 
 func (x *Dial) Reset() {
 	*x = Dial{}
-	mi := &file_volume_proto_msgTypes[8]
+	mi := &file_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1038,7 +1107,7 @@ func (x *Dial) String() string {
 func (*Dial) ProtoMessage() {}
 
 func (x *Dial) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[8]
+	mi := &file_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1051,7 +1120,7 @@ func (x *Dial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dial.ProtoReflect.Descriptor instead.
 func (*Dial) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{8}
+	return file_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Dial) GetNumber() uint64 {
@@ -1102,7 +1171,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_volume_proto_msgTypes[9]
+	mi := &file_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1183,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[9]
+	mi := &file_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1196,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{9}
+	return file_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Status) GetGroup() string {
@@ -1285,7 +1354,7 @@ type Summary struct {
 
 func (x *Summary) Reset() {
 	*x = Summary{}
-	mi := &file_volume_proto_msgTypes[10]
+	mi := &file_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +1366,7 @@ func (x *Summary) String() string {
 func (*Summary) ProtoMessage() {}
 
 func (x *Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[10]
+	mi := &file_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +1379,7 @@ func (x *Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Summary.ProtoReflect.Descriptor instead.
 func (*Summary) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{10}
+	return file_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Summary) GetId() []byte {
@@ -1458,7 +1527,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_volume_proto_msgTypes[11]
+	mi := &file_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1470,7 +1539,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[11]
+	mi := &file_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1483,7 +1552,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{11}
+	return file_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Label) GetId() string {
@@ -1526,7 +1595,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_volume_proto_msgTypes[12]
+	mi := &file_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1538,7 +1607,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[12]
+	mi := &file_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1551,7 +1620,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{12}
+	return file_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Header) GetEpoch() uint64 {
@@ -1640,7 +1709,7 @@ type Delta struct {
 
 func (x *Delta) Reset() {
 	*x = Delta{}
-	mi := &file_volume_proto_msgTypes[13]
+	mi := &file_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1721,7 @@ func (x *Delta) String() string {
 func (*Delta) ProtoMessage() {}
 
 func (x *Delta) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[13]
+	mi := &file_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1734,7 @@ func (x *Delta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delta.ProtoReflect.Descriptor instead.
 func (*Delta) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{13}
+	return file_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Delta) GetHeader() []byte {
@@ -1719,7 +1788,7 @@ type Blocks struct {
 
 func (x *Blocks) Reset() {
 	*x = Blocks{}
-	mi := &file_volume_proto_msgTypes[14]
+	mi := &file_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1731,7 +1800,7 @@ func (x *Blocks) String() string {
 func (*Blocks) ProtoMessage() {}
 
 func (x *Blocks) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[14]
+	mi := &file_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1744,7 +1813,7 @@ func (x *Blocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Blocks.ProtoReflect.Descriptor instead.
 func (*Blocks) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{14}
+	return file_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Blocks) GetOffset() int64 {
@@ -1809,7 +1878,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_volume_proto_msgTypes[15]
+	mi := &file_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1890,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[15]
+	mi := &file_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1903,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{15}
+	return file_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Part) GetData() []byte {
@@ -1876,7 +1945,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_volume_proto_msgTypes[16]
+	mi := &file_volume_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1888,7 +1957,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[16]
+	mi := &file_volume_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1901,7 +1970,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{16}
+	return file_volume_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Span) GetWriter() uint64 {
@@ -1935,7 +2004,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_volume_proto_msgTypes[17]
+	mi := &file_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2016,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[17]
+	mi := &file_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2029,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{17}
+	return file_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Entry) GetPath() []byte {
@@ -2029,7 +2098,7 @@ type Xattr struct {
 
 func (x *Xattr) Reset() {
 	*x = Xattr{}
-	mi := &file_volume_proto_msgTypes[18]
+	mi := &file_volume_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2041,7 +2110,7 @@ func (x *Xattr) String() string {
 func (*Xattr) ProtoMessage() {}
 
 func (x *Xattr) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[18]
+	mi := &file_volume_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2054,7 +2123,7 @@ func (x *Xattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Xattr.ProtoReflect.Descriptor instead.
 func (*Xattr) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{18}
+	return file_volume_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Xattr) GetName() []byte {
@@ -2084,7 +2153,7 @@ type Live struct {
 
 func (x *Live) Reset() {
 	*x = Live{}
-	mi := &file_volume_proto_msgTypes[19]
+	mi := &file_volume_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2165,7 @@ func (x *Live) String() string {
 func (*Live) ProtoMessage() {}
 
 func (x *Live) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[19]
+	mi := &file_volume_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2178,7 @@ func (x *Live) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Live.ProtoReflect.Descriptor instead.
 func (*Live) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{19}
+	return file_volume_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Live) GetEpoch() uint64 {
@@ -2195,7 +2264,7 @@ type Request struct {
 
 func (x *Request) Reset() {
 	*x = Request{}
-	mi := &file_volume_proto_msgTypes[20]
+	mi := &file_volume_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2276,7 @@ func (x *Request) String() string {
 func (*Request) ProtoMessage() {}
 
 func (x *Request) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[20]
+	mi := &file_volume_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2289,7 @@ func (x *Request) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Request.ProtoReflect.Descriptor instead.
 func (*Request) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{20}
+	return file_volume_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Request) GetOperation() Operation {
@@ -2517,7 +2586,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_volume_proto_msgTypes[21]
+	mi := &file_volume_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2598,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[21]
+	mi := &file_volume_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2611,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{21}
+	return file_volume_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Reply) GetDone() bool {
@@ -2816,7 +2885,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_volume_proto_msgTypes[22]
+	mi := &file_volume_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +2897,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[22]
+	mi := &file_volume_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +2910,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{22}
+	return file_volume_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Lineage) GetStart() uint64 {
@@ -2879,7 +2948,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_volume_proto_msgTypes[23]
+	mi := &file_volume_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2891,7 +2960,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[23]
+	mi := &file_volume_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2904,7 +2973,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{23}
+	return file_volume_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *File) GetPath() []byte {
@@ -2954,7 +3023,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_volume_proto_msgTypes[24]
+	mi := &file_volume_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3035,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[24]
+	mi := &file_volume_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3048,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{24}
+	return file_volume_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Usage) GetSnapshots() uint64 {
@@ -3015,7 +3084,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_volume_proto_msgTypes[25]
+	mi := &file_volume_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3027,7 +3096,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[25]
+	mi := &file_volume_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3040,7 +3109,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{25}
+	return file_volume_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Note) GetTime() int64 {
@@ -3098,13 +3167,19 @@ const file_volume_proto_rawDesc = "" +
 	"\rhistory_hours\x18\x13 \x01(\rR\fhistoryHours\x1a9\n" +
 	"\vLimitsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x9c\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xd2\x01\n" +
 	"\aHistory\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12(\n" +
 	"\x04role\x18\x03 \x01(\x0e2\x14.colloid.volume.RoleR\x04role\x12#\n" +
 	"\revery_seconds\x18\x05 \x01(\rR\feverySeconds\x12\x14\n" +
-	"\x05grows\x18\b \x01(\bR\x05grows\"?\n" +
+	"\x05grows\x18\b \x01(\bR\x05grows\x124\n" +
+	"\btakeover\x18\x14 \x01(\v2\x18.colloid.volume.TakeoverR\btakeover\"U\n" +
+	"\bTakeover\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x06R\x04from\x12\x1f\n" +
+	"\vis_failover\x18\x02 \x01(\bR\n" +
+	"isFailover\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"?\n" +
 	"\rHistoryStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\"\x98\x01\n" +
@@ -3400,73 +3475,75 @@ func file_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_volume_proto_goTypes = []any{
 	(Role)(0),             // 0: colloid.volume.Role
 	(Operation)(0),        // 1: colloid.volume.Operation
 	(*Command)(nil),       // 2: colloid.volume.Command
 	(*Desired)(nil),       // 3: colloid.volume.Desired
 	(*History)(nil),       // 4: colloid.volume.History
-	(*HistoryStatus)(nil), // 5: colloid.volume.HistoryStatus
-	(*Connect)(nil),       // 6: colloid.volume.Connect
-	(*Scope)(nil),         // 7: colloid.volume.Scope
-	(*Event)(nil),         // 8: colloid.volume.Event
-	(*Host)(nil),          // 9: colloid.volume.Host
-	(*Dial)(nil),          // 10: colloid.volume.Dial
-	(*Status)(nil),        // 11: colloid.volume.Status
-	(*Summary)(nil),       // 12: colloid.volume.Summary
-	(*Label)(nil),         // 13: colloid.volume.Label
-	(*Header)(nil),        // 14: colloid.volume.Header
-	(*Delta)(nil),         // 15: colloid.volume.Delta
-	(*Blocks)(nil),        // 16: colloid.volume.Blocks
-	(*Part)(nil),          // 17: colloid.volume.Part
-	(*Span)(nil),          // 18: colloid.volume.Span
-	(*Entry)(nil),         // 19: colloid.volume.Entry
-	(*Xattr)(nil),         // 20: colloid.volume.Xattr
-	(*Live)(nil),          // 21: colloid.volume.Live
-	(*Request)(nil),       // 22: colloid.volume.Request
-	(*Reply)(nil),         // 23: colloid.volume.Reply
-	(*Lineage)(nil),       // 24: colloid.volume.Lineage
-	(*File)(nil),          // 25: colloid.volume.File
-	(*Usage)(nil),         // 26: colloid.volume.Usage
-	(*Note)(nil),          // 27: colloid.volume.Note
-	nil,                   // 28: colloid.volume.Desired.LimitsEntry
-	nil,                   // 29: colloid.volume.Reply.VolumesEntry
-	nil,                   // 30: colloid.volume.Reply.CachedEntry
+	(*Takeover)(nil),      // 5: colloid.volume.Takeover
+	(*HistoryStatus)(nil), // 6: colloid.volume.HistoryStatus
+	(*Connect)(nil),       // 7: colloid.volume.Connect
+	(*Scope)(nil),         // 8: colloid.volume.Scope
+	(*Event)(nil),         // 9: colloid.volume.Event
+	(*Host)(nil),          // 10: colloid.volume.Host
+	(*Dial)(nil),          // 11: colloid.volume.Dial
+	(*Status)(nil),        // 12: colloid.volume.Status
+	(*Summary)(nil),       // 13: colloid.volume.Summary
+	(*Label)(nil),         // 14: colloid.volume.Label
+	(*Header)(nil),        // 15: colloid.volume.Header
+	(*Delta)(nil),         // 16: colloid.volume.Delta
+	(*Blocks)(nil),        // 17: colloid.volume.Blocks
+	(*Part)(nil),          // 18: colloid.volume.Part
+	(*Span)(nil),          // 19: colloid.volume.Span
+	(*Entry)(nil),         // 20: colloid.volume.Entry
+	(*Xattr)(nil),         // 21: colloid.volume.Xattr
+	(*Live)(nil),          // 22: colloid.volume.Live
+	(*Request)(nil),       // 23: colloid.volume.Request
+	(*Reply)(nil),         // 24: colloid.volume.Reply
+	(*Lineage)(nil),       // 25: colloid.volume.Lineage
+	(*File)(nil),          // 26: colloid.volume.File
+	(*Usage)(nil),         // 27: colloid.volume.Usage
+	(*Note)(nil),          // 28: colloid.volume.Note
+	nil,                   // 29: colloid.volume.Desired.LimitsEntry
+	nil,                   // 30: colloid.volume.Reply.VolumesEntry
+	nil,                   // 31: colloid.volume.Reply.CachedEntry
 }
 var file_volume_proto_depIdxs = []int32{
 	3,  // 0: colloid.volume.Command.desired:type_name -> colloid.volume.Desired
-	6,  // 1: colloid.volume.Command.connect:type_name -> colloid.volume.Connect
+	7,  // 1: colloid.volume.Command.connect:type_name -> colloid.volume.Connect
 	4,  // 2: colloid.volume.Command.history:type_name -> colloid.volume.History
 	0,  // 3: colloid.volume.Desired.role:type_name -> colloid.volume.Role
-	28, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
+	29, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
 	0,  // 5: colloid.volume.History.role:type_name -> colloid.volume.Role
-	7,  // 6: colloid.volume.Connect.scope:type_name -> colloid.volume.Scope
-	9,  // 7: colloid.volume.Event.host:type_name -> colloid.volume.Host
-	11, // 8: colloid.volume.Event.status:type_name -> colloid.volume.Status
-	10, // 9: colloid.volume.Event.dial:type_name -> colloid.volume.Dial
-	5,  // 10: colloid.volume.Event.history:type_name -> colloid.volume.HistoryStatus
-	12, // 11: colloid.volume.Status.head:type_name -> colloid.volume.Summary
-	13, // 12: colloid.volume.Summary.label:type_name -> colloid.volume.Label
-	18, // 13: colloid.volume.Header.lineage:type_name -> colloid.volume.Span
-	13, // 14: colloid.volume.Header.label:type_name -> colloid.volume.Label
-	17, // 15: colloid.volume.Delta.parts:type_name -> colloid.volume.Part
-	20, // 16: colloid.volume.Entry.xattrs:type_name -> colloid.volume.Xattr
-	1,  // 17: colloid.volume.Request.operation:type_name -> colloid.volume.Operation
-	13, // 18: colloid.volume.Request.label:type_name -> colloid.volume.Label
-	12, // 19: colloid.volume.Reply.snapshots:type_name -> colloid.volume.Summary
-	27, // 20: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
-	29, // 21: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
-	26, // 22: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
-	12, // 23: colloid.volume.Reply.result:type_name -> colloid.volume.Summary
-	25, // 24: colloid.volume.Reply.files:type_name -> colloid.volume.File
-	24, // 25: colloid.volume.Reply.lineage:type_name -> colloid.volume.Lineage
-	30, // 26: colloid.volume.Reply.cached:type_name -> colloid.volume.Reply.CachedEntry
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	5,  // 6: colloid.volume.History.takeover:type_name -> colloid.volume.Takeover
+	8,  // 7: colloid.volume.Connect.scope:type_name -> colloid.volume.Scope
+	10, // 8: colloid.volume.Event.host:type_name -> colloid.volume.Host
+	12, // 9: colloid.volume.Event.status:type_name -> colloid.volume.Status
+	11, // 10: colloid.volume.Event.dial:type_name -> colloid.volume.Dial
+	6,  // 11: colloid.volume.Event.history:type_name -> colloid.volume.HistoryStatus
+	13, // 12: colloid.volume.Status.head:type_name -> colloid.volume.Summary
+	14, // 13: colloid.volume.Summary.label:type_name -> colloid.volume.Label
+	19, // 14: colloid.volume.Header.lineage:type_name -> colloid.volume.Span
+	14, // 15: colloid.volume.Header.label:type_name -> colloid.volume.Label
+	18, // 16: colloid.volume.Delta.parts:type_name -> colloid.volume.Part
+	21, // 17: colloid.volume.Entry.xattrs:type_name -> colloid.volume.Xattr
+	1,  // 18: colloid.volume.Request.operation:type_name -> colloid.volume.Operation
+	14, // 19: colloid.volume.Request.label:type_name -> colloid.volume.Label
+	13, // 20: colloid.volume.Reply.snapshots:type_name -> colloid.volume.Summary
+	28, // 21: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
+	30, // 22: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
+	27, // 23: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
+	13, // 24: colloid.volume.Reply.result:type_name -> colloid.volume.Summary
+	26, // 25: colloid.volume.Reply.files:type_name -> colloid.volume.File
+	25, // 26: colloid.volume.Reply.lineage:type_name -> colloid.volume.Lineage
+	31, // 27: colloid.volume.Reply.cached:type_name -> colloid.volume.Reply.CachedEntry
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_volume_proto_init() }
@@ -3479,21 +3556,21 @@ func file_volume_proto_init() {
 		(*Command_Connect)(nil),
 		(*Command_History)(nil),
 	}
-	file_volume_proto_msgTypes[6].OneofWrappers = []any{
+	file_volume_proto_msgTypes[7].OneofWrappers = []any{
 		(*Event_Host)(nil),
 		(*Event_Status)(nil),
 		(*Event_Dial)(nil),
 		(*Event_History)(nil),
 	}
-	file_volume_proto_msgTypes[7].OneofWrappers = []any{}
-	file_volume_proto_msgTypes[10].OneofWrappers = []any{}
+	file_volume_proto_msgTypes[8].OneofWrappers = []any{}
+	file_volume_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_volume_proto_rawDesc), len(file_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2,6 +2,7 @@ package syncvolume
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -39,6 +40,8 @@ type group struct {
 	last     lastCapture
 	trimmer  volume.Trimmer
 	prepared *preparedDisk // may be nil
+
+	notedEpoch uint64 // see noteTakeover
 
 	mutex   sync.Mutex
 	want    *volumepb.History
@@ -118,6 +121,7 @@ func (g *group) run() {
 	var due time.Time
 	step := func(ctx context.Context, want *volumepb.History) error {
 		began := time.Now()
+		g.noteTakeover(want.Takeover)
 		g.snapshotIfDue(ctx, want)
 		g.expirePrepared()
 		g.trimmer.Run(g.replica, g.name)
@@ -131,6 +135,24 @@ func (g *group) run() {
 		case <-time.After(min(time.Until(due), stepIntervalMax)):
 		case <-g.ctx.Done():
 		}
+	}
+}
+
+// noteTakeover adds a takeover to the volume's events, although meshd repeats it in every command. The caller has the turn.
+func (g *group) noteTakeover(t *volumepb.Takeover) {
+	if t == nil || t.Epoch == g.notedEpoch {
+		return
+	}
+	g.notedEpoch = t.Epoch
+
+	kind := "move"
+	if t.IsFailover {
+		kind = "failover"
+	}
+
+	text := fmt.Sprintf("%s from %016x to this host, in epoch %d", kind, t.From, t.Epoch)
+	if !slices.ContainsFunc(g.replica.History().Notes, func(n *volumepb.Note) bool { return n.Text == text }) {
+		g.replica.Note("%s", text)
 	}
 }
 

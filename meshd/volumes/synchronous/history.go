@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
 )
 
 const (
@@ -26,6 +27,9 @@ type history struct {
 	sent    map[uint64]*volumepb.History // by the ID of the volume
 	sentAt  clock.Instant
 	problem string
+
+	lastOwner wire.CellID // the last cell that was seen to serve the volume, or 0
+	takeover  *volumepb.Takeover
 }
 
 // HistoryStatus handles volumed's report on the snapshots of a group.
@@ -98,5 +102,23 @@ func (g *group) desiredHistory() *volumepb.History {
 	want.Grows = (g.demand != nil || g.isBorrowed()) && g.quota() == 0
 	want.EverySeconds = g.snapshotSeconds(g.self)
 
+	g.followOwner(want.Role == volumepb.Role_ROLE_OWN)
+	want.Takeover = g.history.takeover
 	return want
+}
+
+// followOwner records a takeover once this cell serves a volume that another cell has served last.
+func (g *group) followOwner(isServing bool) {
+	h := &g.history
+	if !isServing {
+		if owner, report := g.owner(); owner != g.self && report.GetStatus().GetServing() {
+			h.lastOwner = owner
+		}
+		return
+	}
+
+	if h.lastOwner != 0 && h.lastOwner != g.self {
+		h.takeover = &volumepb.Takeover{From: uint64(h.lastOwner), IsFailover: !g.available(h.lastOwner), Epoch: g.local.Term}
+	}
+	h.lastOwner = g.self
 }
