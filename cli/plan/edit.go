@@ -122,12 +122,23 @@ func (e Edit) apply(spec *workload.Spec, w *api.WorkloadStatus) (Result, error) 
 		return resume(spec), nil
 	}
 
-	if spec.Schedule != "" {
+	return restart(spec)
+}
+
+func restart(spec *workload.Spec) (Result, error) {
+	isStopped := spec.StoppedReplicas > 0
+	switch {
+	case spec.Schedule != "":
 		return Unchanged, errors.New("it runs on a schedule\n  Run it now with `colloid run -f FILE NAME`.")
-	}
-	if spec.DockerCompatible && spec.StoppedReplicas > 0 { // Docker Compose restarts stopped containers too
+	case spec.Replicas > 0:
+	case isStopped && (spec.DockerCompatible || spec.Job): // Docker Compose restarts stopped containers too
 		resume(spec)
+	case spec.Job: // a restore leaves a job without replicas, so that it does not run by itself
+		spec.ScaleTo(1)
+	default:
+		return Unchanged, nil
 	}
+
 	spec.Generation++
 	return Restarting, nil
 }

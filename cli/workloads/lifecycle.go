@@ -154,7 +154,9 @@ func suits(action plan.Action, spec *workload.Spec) bool {
 	case plan.Start:
 		return spec.Replicas > 0 || spec.StoppedReplicas > 0
 	case plan.Restart:
-		return spec.Schedule == ""
+		// A job without replicas, such as a migration after a restore, runs only if it is named.
+		isIdleJob := spec.Job && spec.Replicas == 0 && (spec.StoppedReplicas == 0 || !spec.DockerCompatible)
+		return spec.Schedule == "" && !isIdleJob
 	}
 	return true
 }
