@@ -33,6 +33,7 @@ type stateView struct {
 	Status     *api.Status           `json:"status"`
 	Projects   []projects.Project    `json:"projects"`
 	Redundancy []projects.Redundancy `json:"redundancy"`
+	FailsOver  map[string]bool       `json:"fails_over"` // by volume name; absent if unknown
 	Events     []api.Event           `json:"events"`
 	Usage      []feed.Usage          `json:"usage"`
 	Conflicts  []conflictView        `json:"conflicts"`
@@ -61,7 +62,7 @@ type valueView struct {
 	MemoryMiB  uint32   `json:"memory_mib,omitempty"`
 }
 
-// state is a long poll. The parameters are the version and the last event that the browser has.
+// state is a long poll. The parameters are the version and the last event that the browser has, and that event's cell.
 func (s *server) state(w http.ResponseWriter, r *http.Request) {
 	version, _ := strconv.ParseUint(r.FormValue("version"), 10, 64)
 	event, _ := strconv.ParseUint(r.FormValue("event"), 10, 64)
@@ -69,6 +70,10 @@ func (s *server) state(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 
 	snapshot := s.Feed.Next(ctx, version)
+	if snapshot.Status != nil && snapshot.Status.Cell.ID != r.FormValue("cell") {
+		event = 0
+	}
+
 	first := sort.Search(len(snapshot.Events), func(i int) bool { return snapshot.Events[i].Sequence > event })
 	view := stateView{
 		Version: snapshot.Version, Now: time.Now().UnixMilli(), Time: snapshot.Time.UnixMilli(), Problem: snapshot.Problem,
@@ -77,6 +82,7 @@ func (s *server) state(w http.ResponseWriter, r *http.Request) {
 	if snapshot.Status != nil {
 		view.ReadOnly = s.readOnly(snapshot)
 		view.Redundancy = projects.RedundancyOf(snapshot.Status)
+		view.FailsOver = failovers(snapshot.Status)
 		view.Projects = projects.List(snapshot.Status)
 		for _, c := range snapshot.Status.Conflicts {
 			view.Conflicts = append(view.Conflicts, conflictView{c.Key, c.Digest, valueViews(c.Key, c.Values, valuesMasked)})
@@ -87,6 +93,16 @@ func (s *server) state(w http.ResponseWriter, r *http.Request) {
 	}
 
 	writeJSON(w, r, view)
+}
+
+func failovers(status *api.Status) map[string]bool {
+	known := map[string]bool{}
+	for _, v := range status.Volumes {
+		if failsOver, isKnown := projects.FailsOver(status, v); isKnown {
+			known[v.Name] = failsOver
+		}
+	}
+	return known
 }
 
 // readOnly returns why the session cannot make changes, or "".

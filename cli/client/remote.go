@@ -55,6 +55,8 @@ type link struct {
 	peers       *peers // nil unless this is the cell that the run uses
 
 	hasDissented atomic.Bool // see warnOfDissent
+	isMonitored  atomic.Bool // see FindLiveAPI
+	isSilent     atomic.Bool // the monitor has closed it
 }
 
 // Target returns the remote cluster that the flags, the environment or the current context select, in that order. It
@@ -116,6 +118,9 @@ func (a *App) dialRemote(target *Context) (*Session, error) {
 	if r.current != nil {
 		if s, err := a.sessionOn(r.current); err == nil {
 			return s, nil
+		}
+		if r.current.isSilent.Load() {
+			a.tryLast(target, r.current.destination)
 		}
 	}
 

@@ -79,7 +79,7 @@ func remoteConsole(a *client.App, command *cobra.Command) error {
 	a.AtExit(func() { _ = os.RemoveAll(directory) })
 
 	socket := filepath.Join(directory, "api.sock")
-	listener, err := relay.ServeAPI(socket, a.FindAPI)
+	listener, err := relay.ServeAPI(socket, a.FindLiveAPI)
 	if err != nil {
 		return exit.Errorf(exit.Failed, "%w", err)
 	}

@@ -41,7 +41,7 @@ func RedundancyOf(status *api.Status) (list []Redundancy) {
 
 	for _, v := range volumes {
 		c := copiesOf(status, v)
-		if c.complete == 0 || v.State == api.VolumeUnavailable || v.State == api.VolumeStarting {
+		if !c.areComparable(v) {
 			continue
 		}
 
@@ -61,6 +61,13 @@ func RedundancyOf(status *api.Status) (list []Redundancy) {
 		list[0].Volumes = nil
 	}
 	return list
+}
+
+// FailsOver reports whether another host would now take a volume over by itself. It is not known for a volume that RedundancyOf
+// leaves out.
+func FailsOver(status *api.Status, v api.VolumeStatus) (failsOver, isKnown bool) {
+	c := copiesOf(status, v)
+	return c.failsOver && c.complete > 1, c.areComparable(v) && v.State != api.VolumeUnused
 }
 
 // RedundancyOfNewVolume describes a volume with default settings, once all hosts have their copies.
@@ -101,6 +108,10 @@ func copiesOf(status *api.Status, v api.VolumeStatus) copies {
 	keepsMajority := c.complete == voters || c.complete-1 > voters/2
 	c.failsOver = v.Failover == "ap" || (v.Failover == "quorum" && keepsMajority)
 	return c
+}
+
+func (c copies) areComparable(v api.VolumeStatus) bool {
+	return c.complete > 0 && v.State != api.VolumeUnavailable && v.State != api.VolumeStarting
 }
 
 func countHosts(status *api.Status) (n int) {

@@ -323,6 +323,7 @@ func (c *Cluster) Close() error {
 	}
 
 	problems = append(problems, membership{directory: c.witnessDirectory()}.killAll())
+	problems = append(problems, membership{directory: consoleDirectory(c.Directory)}.killAll())
 	problems = append(problems, c.network.close(), removeControlGroups(c.Directory))
 	problems = append(problems, unmountBelow(c.Directory), os.RemoveAll(c.Directory))
 	return errors.Join(problems...)

@@ -10,14 +10,16 @@ import (
 )
 
 // PowerOff kills the cell and cuts its link, because its network namespace would otherwise keep forwarding packets.
-func (c *Cell) PowerOff() error { return errors.Join(optionalLink(c.Cut()), c.Kill()) }
+func (c *Cell) PowerOff() error {
+	return errors.Join(optionalLink(c.Cut()), c.Kill(), c.cluster.redirectConsole())
+}
 
 // PowerOn undoes PowerOff. It does not wait for the cell to be ready.
 func (c *Cell) PowerOn(ctx context.Context) error {
 	if err := optionalLink(c.Heal()); err != nil {
 		return err
 	}
-	return c.Start(ctx)
+	return errors.Join(c.Start(ctx), c.cluster.redirectConsole())
 }
 
 func optionalLink(err error) error {

@@ -118,7 +118,7 @@ func Stop(directory string) error {
 		return err
 	}
 
-	var problems []error
+	problems := []error{membership{directory: consoleDirectory(directory)}.killAll()}
 	for _, cell := range r.Cells {
 		m := membership{directory: cell.Directory}
 		if keeperOf(cell.Keeper, cell.Directory) {

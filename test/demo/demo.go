@@ -204,7 +204,7 @@ func remove(c *cluster.Cluster) error {
 // explainKept starts the console, and prints how to use the cluster.
 func explainKept(c *cluster.Cluster, site string) {
 	cell := c.Running()[0]
-	console, err := cell.Serve("console")
+	console, err := c.ServeConsole()
 	if err != nil {
 		console = "did not start: " + err.Error()
 	}

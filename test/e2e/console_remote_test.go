@@ -4,6 +4,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/chromedp"
@@ -48,8 +49,8 @@ func TestConsoleRestoresOverSSH(t *testing.T) {
 }
 
 // openConsole starts the console on the operator's machine. The browser is in another network namespace, so it uses a proxy.
-func (s *smallShop) openConsole() *browser {
-	_, printed := s.background("exec colloid console --listen 127.0.0.1:0")
+func (s *smallShop) openConsole(flags ...string) *browser {
+	_, printed := s.background("exec colloid console --listen 127.0.0.1:0 " + strings.Join(flags, " "))
 	address, err := url.Parse(printed)
 	s.check(err)
 

@@ -113,6 +113,14 @@ func TestKeptDemoShowsAHealthyBakery(t *testing.T) {
 	tab.visit("projects/bakery", "bakery.localhost", "bakery-data-0")
 	tab.until(`$('.requests .line')`)
 	tab.illustrate("console-project.png")
+
+	binaries, _ := demoPrograms()
+	if output, err := exec.Command("env", lab, filepath.Join(binaries, "colloid-lab"), "kill", "1").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
+	tab.visit("cells", "dead")
+	tab.visit("volumes/bakery-data-0", "degraded", "Serving yes")
+	tab.until(`!$('.stale')`)
 }
 
 func TestDemoFallsBackToItsTour(t *testing.T) {

@@ -44,6 +44,7 @@ type Snapshot struct {
 type Feed struct {
 	Usage   *Sampler
 	options Options
+	doubts  doubts // used only by read
 
 	mutex   sync.Mutex
 	latest  Snapshot
@@ -114,7 +115,13 @@ func (f *Feed) read(client *api.Client, _ bool) error {
 		return err
 	}
 
-	s := Snapshot{Time: time.Now(), Status: status, Events: f.Latest().Events}
+	// Each cell keeps and numbers its own events, and another one answers once a remote console has lost its host.
+	previous := f.Latest()
+	if previous.Status != nil && previous.Status.Cell.ID != status.Cell.ID {
+		previous = Snapshot{}
+	}
+
+	s := Snapshot{Time: time.Now(), Status: status, Events: previous.Events}
 	if err := client.DoJSON(api.CodeAccess, nil, &s.MayWrite); err != nil {
 		return err
 	}
@@ -131,8 +138,12 @@ func (f *Feed) read(client *api.Client, _ bool) error {
 
 	s.Events = append(slices.Clip(s.Events), events...)
 	s.Events = s.Events[max(0, len(s.Events)-eventsMax):]
-	s.Outages = keepOutages(slices.Concat(f.Latest().Outages, events))
-	markUnknown(s.Status)
+	s.Outages = keepOutages(slices.Concat(previous.Outages, events))
+
+	if !f.options.LocalUsage { // only the samples of the other cells can end a doubt early
+		f.doubts = f.doubts.next(status, s.Time, f.Usage.hasMeasured)
+	}
+	markUnknown(status, f.doubts)
 	f.publish(s)
 	return nil
 }
@@ -150,11 +161,20 @@ func Responding(c api.CellInfo) bool {
 	return (c.State == api.MemberAlive || c.State == api.MemberLeaving) && !c.Unreached
 }
 
-// markUnknown marks the health last reported by unresponsive cells as unknown. meshd keeps it until failover.
-func markUnknown(status *api.Status) {
+// respondingCells returns the result of Responding by cell ID.
+func respondingCells(status *api.Status) map[string]bool {
 	responding := map[string]bool{}
-	for i, c := range status.Cells {
+	for _, c := range status.Cells {
 		responding[c.ID] = Responding(c)
+	}
+	return responding
+}
+
+// markUnknown marks the health last reported by unresponsive cells as unknown, and that of the doubted instances. meshd keeps
+// it until failover.
+func markUnknown(status *api.Status, doubted doubts) {
+	responding := respondingCells(status)
+	for i, c := range status.Cells {
 		if c.Unreached && c.State == api.MemberAlive {
 			status.Cells[i].State = "unreachable"
 		}
@@ -163,7 +183,9 @@ func markUnknown(status *api.Status) {
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
 		for j, instance := range w.Instances {
-			if instance.State != api.InstanceReady || responding[instance.Cell] {
+			_, isDoubted := doubted[runOf(w.Key, instance)]
+			isCurrent := responding[instance.Cell] && !isDoubted
+			if instance.State != api.InstanceReady || isCurrent {
 				continue
 			}
 
@@ -173,7 +195,7 @@ func markUnknown(status *api.Status) {
 				w.Ready--
 			}
 			if w.State == api.WorkloadOK && w.Ready < w.Replicas {
-				w.State, w.Reason = "unknown", "cell "+instance.Cell+" is not responding"
+				w.State, w.Reason = "unknown", "host "+instance.Cell+" has not reported its instances since it stopped responding"
 			}
 		}
 

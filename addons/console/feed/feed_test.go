@@ -19,10 +19,43 @@ func TestSilentCellsAreNotHealthy(t *testing.T) {
 			Volumes: []api.VolumeStatus{{State: "ok", Owner: "2"}},
 		}
 
-		markUnknown(status)
+		markUnknown(status, nil)
 		if w := status.Workloads[0]; w.State != "unknown" || w.Ready != 1 || w.Serving != 1 ||
 			w.Instances[1].State != "unknown" || status.Volumes[0].State != "unknown" || status.Cells[1].State == "alive" {
 			t.Errorf("with %+v: %+v", silent, status)
+		}
+	}
+}
+
+func TestInstancesOfAReturningCellStayUnknownUntilItReports(t *testing.T) {
+	began := time.Now()
+	old := api.InstanceInfo{Cell: "2", State: "ready", Started: began.Add(-time.Hour)}
+	restarted := api.InstanceInfo{Cell: "2", State: "ready", Started: began}
+	statusOf := func(state api.MemberState, instance api.InstanceInfo) *api.Status {
+		return &api.Status{
+			Cells:     []api.CellInfo{{ID: "2", State: state}},
+			Workloads: []api.WorkloadStatus{{Serving: 1, Instances: []api.InstanceInfo{instance}}},
+		}
+	}
+
+	for name, c := range map[string]struct {
+		instance   api.InstanceInfo
+		after      time.Duration
+		isMeasured bool
+		serving    int
+	}{
+		"the old record":         {old, time.Second, false, 0},
+		"a new start":            {restarted, time.Second, false, 1},
+		"a survivor":             {old, time.Second, true, 1},
+		"one that has no sample": {old, doubtMax, false, 1},
+	} {
+		hasMeasured := func(run, time.Time) bool { return c.isMeasured }
+		doubted := doubts{}.next(statusOf("dead", old), began, hasMeasured)
+
+		status := statusOf("alive", c.instance)
+		markUnknown(status, doubted.next(status, began.Add(c.after), hasMeasured))
+		if got := status.Workloads[0].Serving; got != c.serving {
+			t.Errorf("%s: %d are serving, want %d", name, got, c.serving)
 		}
 	}
 }

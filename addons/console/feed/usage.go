@@ -65,11 +65,9 @@ func newSampler(options Options, latest func() Snapshot) *Sampler {
 
 // Current returns the usage of the instances that were measured recently, in no particular order.
 func (s *Sampler) Current() (all []Usage) {
-	responding := map[string]bool{}
+	var responding map[string]bool
 	if status := s.latest().Status; status != nil {
-		for _, c := range status.Cells {
-			responding[c.ID] = Responding(c)
-		}
+		responding = respondingCells(status)
 	}
 
 	s.mutex.Lock()
@@ -82,6 +80,21 @@ func (s *Sampler) Current() (all []Usage) {
 	}
 
 	return all
+}
+
+// hasMeasured reports whether a cell's runnerd has sampled a run's instance after a time.
+func (s *Sampler) hasMeasured(r run, after time.Time) bool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+
+	isIt := func(u Usage) bool { return u.Key == r.key && int(u.Slot) == r.slot && u.Digest == r.digest }
+	for _, stream := range s.streams {
+		isFresh := !stream.isPast && stream.received.After(after)
+		if stream.cell == r.cell && isFresh && slices.ContainsFunc(stream.instances, isIt) {
+			return true
+		}
+	}
+	return false
 }
 
 // History returns the totals for a workload key or a cell ID, oldest first.

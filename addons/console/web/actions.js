@@ -112,6 +112,10 @@ export const rollBack = ({project, id, number}) => ({
   },
 });
 
+const lostWrites = (volume, time) => `Every write to ${volume} since ${f.dateTime(time)} (${f.ago(time)})`;
+
+const replacedVolume = /^\s*REPLACE the data of volume (\S+) with .* from (\d\S+) /gm; // in the preview of a restore
+
 /** Returns a project's code and data together. body names the command, which also has a preview. */
 const goBack = (project, body, goal) => ({
   verb: 'Restore', subject: project, body: {...body, target: project}, danger: true, confirmation: project,
@@ -128,9 +132,11 @@ const goBack = (project, body, goal) => ({
   afterFailure: 'If the project stays stopped, its alarm names the commands that finish or undo this.',
   async consequences() {
     const {output, notes} = await post('actions', {...body, name: `preview-${body.name}`, target: project});
+    const changes = [notes, output].filter(Boolean).join('\n');
+    const writes = [...changes.matchAll(replacedVolume)].map(([, volume, time]) => lostWrites(volume, time));
     return {
-      changes: [notes, output].filter(Boolean).join('\n'),
-      lost: ['The later writes to its volumes, as listed above', 'Open connections of all its services'],
+      changes,
+      lost: [...writes.length ? writes : ['The later writes to its volumes'], 'Open connections of all its services'],
       kept: ['The replaced data, as snapshots with which you can go back to the present release'],
     };
   },
@@ -185,7 +191,7 @@ const restore = (v, name, kind, {id, time}, warning) => ({
   text: `Replaces the data with ${kind} \`${id.slice(0, 12)}\`. ${warning ?? ''}`,
   consequences: () => ({
     lost: [
-      `Every write to ${v.name} since ${f.dateTime(time)} (${f.ago(time)}), in all its mounts`,
+      `${lostWrites(v.name, time)}, in all its mounts`,
       'Any device nodes, file capabilities, and setuid and setgid bits',
       ...v.workloads?.length ? [`Open connections of ${v.workloads.map(f.nameOf).join(', ')}, which must restart`] : [],
     ],
@@ -214,6 +220,7 @@ export function openDialog(name, draw) {
   draw(dialog);
   dialog.showModal();
   dialog.querySelector('input')?.select();
+  dialog.scrollTop = 0; // what is lost comes first, and the focused input may be far below
 }
 
 const withoutPrefix = text => text.replace(/^colloid: /gm, '');
@@ -238,9 +245,9 @@ export function confirm(action) {
     render(dialog, h('form', {onsubmit: submit},
       h('h2', title),
       h('p', prose(action.text)),
-      h('pre.notice.idle', {hidden: !consequences?.changes}, consequences?.changes),
       consequenceList('bad', 'Lost', consequences?.lost),
       consequenceList('good', 'Kept', consequences?.kept),
+      h('pre.notice.idle', {hidden: !consequences?.changes}, consequences?.changes),
       action.input && h('label', action.prompt, h('input', {...action.input, required: true})),
       action.choice && choiceList(action.choice),
       action.confirmation && h('label', h('span', 'Type ', h('code', action.confirmation), ' to confirm'), h('input', {

@@ -51,6 +51,7 @@ export const cellState = c => c.revoked ? 'revoked'
 
 export const nameOf = key => key.slice(key.indexOf('.') + 1);
 export const projectOf = w => w.project ?? nameOf(w.key);
+export const serviceName = (project, name) => name.startsWith(`${project}-`) ? name.slice(project.length + 1) : name;
 export const typeOf = w => (w.runtime === 'oci' ? 'container' : w.runtime) + (w.key.startsWith('job.') ? ' job' : '');
 export const short = digest => digest.slice(0, 8);
 export const shortImage = image => image.replace(/@sha256:\w+$/, '').split('/').at(-1);

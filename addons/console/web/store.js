@@ -9,6 +9,7 @@ export const store = {
   status: null, // api.Status
   projects: [],
   redundancy: [],
+  failsOver: {}, // by volume name
   events: [],
   usage: [],
   conflicts: [],
@@ -66,13 +67,14 @@ export async function follow() {
   for (let version = 0; ;) {
     while (document.hidden) await sleep(100);
     try {
-      const known = version ? store.events : [];
-      const state = await (await request(`state?version=${version}&event=${known.at(-1)?.sequence ?? 0}`)).json();
+      const cell = version ? store.status?.cell.id : ''; // the events of another cell replace those that are known
+      const state = await (await request(`state?version=${version}&cell=${cell}&event=${store.events.at(-1)?.sequence ?? 0}`)).json();
+      const known = state.status?.cell.id === cell ? store.events : [];
       version = state.version;
       clockOffset = state.now - Date.now();
       Object.assign(store, {
         status: state.status, time: state.time, problem: state.problem ?? '', readOnly: state.read_only ?? '',
-        redundancy: state.redundancy ?? [],
+        redundancy: state.redundancy ?? [], failsOver: state.fails_over ?? {},
         projects: state.projects ?? [], usage: state.usage ?? [], conflicts: state.conflicts ?? [],
         events: known.concat(state.events ?? []).slice(-eventsMax),
       });

@@ -21,6 +21,15 @@ new ResizeObserver(() => fit.fit()).observe(document.body);
 terminal.write('\x1b[2mNot connected\x1b[0m');
 
 let socket = null;
+let followsEscape = false;
+
+// The shell needs Tab, so Tab moves the focus only after Escape, or without a session.
+terminal.attachCustomKeyEventHandler(event => {
+  if (event.type !== 'keydown' || event.key === 'Shift') return true;
+  const leaves = event.key === 'Tab' && (followsEscape || socket?.readyState !== WebSocket.OPEN);
+  followsEscape = event.key === 'Escape';
+  return !leaves;
+});
 
 function send(message) {
   if (socket?.readyState === WebSocket.OPEN) socket.send(message);

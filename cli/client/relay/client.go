@@ -71,6 +71,12 @@ func readGreeting(input *bufio.Reader) error {
 // Close closes all streams and the link.
 func (c *Client) Close() error { return c.session.Close() }
 
+// Ping waits for an answer of the relay, or for the end of the link.
+func (c *Client) Ping() error {
+	_, err := c.session.Ping()
+	return err
+}
+
 // openTimeout is how long the cell has to answer a request.
 const openTimeout = 30 * time.Second
 

@@ -52,7 +52,7 @@ function queryOf({mode, since, until}) {
 
 /** Starts a stream. It closes while the tab is hidden, because browsers allow only six connections to a server. */
 function open(key, isProject, view) {
-  const stream = {lines: [], isProject, state: 'Connecting…'};
+  const stream = {lines: [], project: isProject ? key : null, state: 'Connecting…'};
   const controller = new AbortController();
   const {signal} = controller;
   const follows = (view.mode ?? 'running') === 'running';
@@ -81,20 +81,20 @@ async function read(stream, response) {
   for (let lines = [], rest = '', chunk; !(chunk = await reader.read()).done;) {
     const texts = (rest + chunk.value).split('\n');
     rest = texts.pop();
-    stream.lines = lines = lines.concat(texts.filter(Boolean).slice(-linesMax).map(text => parse(text, stream.isProject))).slice(-linesMax);
+    stream.lines = lines = lines.concat(texts.filter(Boolean).slice(-linesMax).map(text => parse(text, stream.project))).slice(-linesMax);
     store.changed();
     await sleep(100); // backpressure keeps the page responsive during a flood
   }
 }
 
-function parse(raw, isProject) {
+function parse(raw, project) {
   const text = (raw.length > lineLengthMax ? raw.slice(0, lineLengthMax) + '…' : raw)
     .replace(/\x1b(\[[0-?]*[ -/]*[@-~]|[ -/]+[0-~])|\r$/g, '').replaceAll('\r', ' ')
     .replace(/[\x00-\x08\x0b-\x1f\u202a-\u202e\u2066-\u2069]/g, '\ufffd');
   const [, replica, host, time, message] = text.match(linePattern) ?? [];
   if (!replica) return {text, row: h('.message', text)};
   // Replica numbers shift during a rollout, so the service or the cell identifies a line.
-  const source = isProject ? replica.split(/[/@]/)[0] : host;
+  const source = project ? f.serviceName(project, replica.split(/[/@]/)[0]) : host;
   const hue = [...source].reduce((sum, c) => (sum + c.codePointAt(0)) * 67 % 360, 0);
   return {text, row: h('.entry',
     h('time', {title: time}, Date.parse(time) ? f.clock(time) : f.none),

@@ -37,7 +37,7 @@ function summary(p) {
 }
 
 function services(p) {
-  const link = name => ui.workloadLink(name, name.startsWith(`${p.name}-`) ? name.slice(p.name.length + 1) : name);
+  const link = name => ui.workloadLink(name, f.serviceName(p.name, name));
   const isJob = w => w.key.startsWith('job.');
   const usage = (w, field) => f.total(store.usage.filter(u => u.key === w.key), field);
   const dependencies = w => {
@@ -48,7 +48,7 @@ function services(p) {
   };
 
   return ui.card('Services', ui.table('services', servicesOf(p).sort((a, b) => isJob(a) - isJob(b)), [
-    ['Service', w => [link(f.nameOf(w.key)), h('.note', {title: w.image}, isJob(w) && 'job · ', f.shortImage(w.image))]],
+    ['Service', w => [link(f.nameOf(w.key)), h('.note', {title: w.image}, isJob(w) && 'job · ', f.shortImage(w.image))], {class: 'name'}],
     ['State', w => [ui.badge(f.workloadState(w)), ui.note(w.reason), w.notes?.map(ui.note)], {class: 'text'}],
     ['Ready', w => isJob(w) ? f.none : `${w.serving} of ${w.replicas}`],
     ['Depends on', dependencies],
@@ -61,7 +61,7 @@ function services(p) {
 function volumes(p) {
   const list = f.volumesOf(servicesOf(p));
   return list.length > 0 && ui.card('Volumes', ui.table('volumes', list, [
-    ['Volume', ui.volumeLink],
+    ['Volume', ui.volumeLink, {class: 'name'}],
     ['State', v => ui.badge(v.state)],
     ['Host', v => ui.cellLink(v.owner)],
     ['Lost if the host fails', f.atRisk],

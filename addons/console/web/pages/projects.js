@@ -32,9 +32,9 @@ export function projects() {
     ui.heading('Projects', 'Your applications, one for each Compose file'),
     h('.stack', alarms()),
     ui.card('', ui.table('projects', store.projects, [
-      ['Project', p => h('a', {href: ui.href('projects', p.name)}, h('b', p.name)), {sort: p => p.name}],
-      ['URL', p => ui.addressList(addressesOf(p))],
-      ['State', stateBadge, {sort: p => -f.severity(isDown(p) ? 'down' : p.state)}],
+      ['Project', p => h('a', {href: ui.href('projects', p.name)}, h('b', p.name)), {class: 'name', sort: p => p.name}],
+      ['URL', p => ui.addressList(addressesOf(p)), {class: 'name'}],
+      ['State', stateBadge, {class: 'name', sort: p => -f.severity(isDown(p) ? 'down' : p.state)}],
       ['Host', p => hostLinks(p.cells)],
       ['Release', p => p.release ? h('a', {href: ui.href('projects', p.name, 'releases')}, p.release) : f.none],
       ['Last backup', p => f.volumesOf(servicesOf(p)).length ? backupAge(p.backup) : f.none],

@@ -38,6 +38,6 @@ export function terminal(w) {
       h('span.muted', {role: 'status'}, ended && `Ended: ${ended}`)),
     h('iframe.terminal', {src: 'terminal.html', title: 'Terminal', onload: () => setView({loaded: true})}),
     ui.note('This runs `colloid exec`, so host policy must allow it for the operator key of the user who started the ' +
-      'console. Leaving this page kills the command.'),
+      'console. Leaving this page kills the command. To move the focus out of the terminal, press Esc and then Tab.'),
   ];
 }

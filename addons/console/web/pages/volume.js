@@ -32,7 +32,7 @@ export function volume(name) {
 function failoverExposure(v) {
   const automatic = v.failover_after_seconds ? `automatic, after ${f.duration(v.failover_after_seconds)}` : 'automatic';
   return ui.tile('Lost if its host fails', f.atRisk(v), '', {
-    Failover: !v.failover || v.failover === 'none' ? 'only by an operator' : automatic,
+    Failover: {true: automatic, false: 'manual'}[store.failsOver[v.name]] ?? f.none,
     ...v.max_loss_seconds && {'Loss limit': f.duration(v.max_loss_seconds)},
     ...v.replication !== 'sync' && {Snapshot: v.committed ? f.ago(v.committed.time) : 'none'},
   });

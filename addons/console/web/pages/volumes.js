@@ -17,9 +17,9 @@ export function volumes() {
     redundancy(),
     h('.toolbar', ui.filterInput('Filter by name or state')),
     ui.card('', ui.table('matching volumes', all.filter(v => f.matches(store.view.query, v.name, f.label(v.state))), [
-      ['Name', v => ui.volumeLink(v), {sort: v => v.name}],
+      ['Name', v => ui.volumeLink(v), {class: 'name', sort: v => v.name}],
       ['State', v => [ui.badge(v.state), lost(v)], {sort: v => -f.severity(v.state)}],
-      ['Workloads', v => h('.list', f.usersOf(v).map(name => ui.workloadLink(name)))],
+      ['Workloads', v => h('.list', f.usersOf(v).map(name => ui.workloadLink(name))), {class: 'name'}],
       ['Owner', v => [ui.cellLink(v.owner), v.moving_to && [' → ', ui.cellLink(v.moving_to)]]],
       ['Replicas', replicas],
       ['At risk', f.atRisk],
