@@ -20,8 +20,11 @@ type service struct {
 	types.ServiceConfig
 	project *Project
 	lines   []line
+	isPut   map[line]bool // without their origins
 	job     bool
 	volumes []string // native names
+
+	inherited map[string][]ownedMount // see inheritedMounts
 
 	writesHostPath, writesShare bool
 }
@@ -31,10 +34,16 @@ type line struct{ origin, key, arguments string }
 
 // put adds a statement, unless the block already has an identical one.
 func (s *service) put(origin, key string, words ...string) {
-	arguments := quote(words)
-	if !slices.ContainsFunc(s.lines, func(l line) bool { return l.key == key && l.arguments == arguments }) {
-		s.lines = append(s.lines, line{origin, key, arguments})
+	statement := line{key: key, arguments: quote(words)}
+	if s.isPut[statement] {
+		return
 	}
+	if s.isPut == nil {
+		s.isPut = map[line]bool{}
+	}
+
+	s.isPut[statement] = true
+	s.lines = append(s.lines, line{origin, key, statement.arguments})
 }
 
 func (s *service) putIf(present bool, origin, key string, words ...string) {

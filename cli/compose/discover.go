@@ -11,9 +11,10 @@ import (
 // DefaultFiles returns the files that docker compose reads without -f: those in COMPOSE_FILE, or else the Compose file
 // of the project directory and its override file. It does not search parent directories, and returns nil if there is none.
 func DefaultFiles(o Options) ([]string, error) {
-	admit := (&Project{files: o.Sources}).admitNamed(o)
+	p := &Project{files: o.Sources}
 	steps := []cli.ProjectOptionsFn{
-		cli.WithWorkingDirectory(o.Directory), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...), admit, cli.WithDotEnv, cli.WithConfigFileEnv,
+		cli.WithWorkingDirectory(o.Directory), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...), p.admitNamed(o),
+		p.expansion.withDotEnv, cli.WithConfigFileEnv,
 	}
 	if HasDefaultFile(o.Directory) {
 		steps = append(steps, cli.WithDefaultConfigPath)

@@ -18,6 +18,17 @@ func (p *Project) IsWrittenAbsolute(source string) bool { return p.absolute[sour
 // Services returns the names of the enabled services, dependencies first.
 func (p *Project) Services() []string { return p.dependencyOrder() }
 
+// Depth returns the length of the longest chain of dependencies below a service.
+func (p *Project) Depth(service string) int {
+	depths := map[string]int{}
+	for _, name := range p.dependencyOrder() {
+		for dependency := range p.model.Services[name].DependsOn {
+			depths[name] = max(depths[name], depths[dependency]+1)
+		}
+	}
+	return depths[service]
+}
+
 // ServiceOf returns the name of the enabled service that has a workload name, or "".
 func (p *Project) ServiceOf(name string) string {
 	for service := range p.model.Services {

@@ -53,7 +53,7 @@ type ownedMount struct {
 	owner string
 }
 
-// mountsOf returns the mounts of a service, with those that it inherits through volumes_from. compose-go has refused cycles.
+// mountsOf returns the mounts of a service, with those that it inherits through volumes_from. Open has refused cycles.
 func (s *service) mountsOf(config types.ServiceConfig) (mounts []ownedMount) {
 	add := func(m ownedMount) {
 		isReplaced := func(other ownedMount) bool { return absolute("/", other.Target) == absolute("/", m.Target) }
@@ -62,7 +62,7 @@ func (s *service) mountsOf(config types.ServiceConfig) (mounts []ownedMount) {
 
 	for _, entry := range config.VolumesFrom {
 		name, mode, _ := strings.Cut(entry, ":")
-		inherited := s.mountsOf(s.project.model.Services[name])
+		inherited := s.inheritedMounts(name)
 		if len(inherited) == 0 {
 			s.fail("volumes_from", "%s is not a service with `volumes`; list the paths to share there", entry)
 		}

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -38,7 +39,13 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 		Environment: types.NewMapping(o.Variables),
 	}
 
+	if _, err := p.readText(bytes.NewReader(o.Input), "-"); err != nil {
+		return nil, err
+	}
+
+	var loading *loader.Options
 	confine := func(options *loader.Options) {
+		loading = options
 		options.SetProjectName(cmp.Or(o.Name, unnamed), o.Name != "")
 		options.Profiles = o.Profiles
 		options.ResourceLoaders = []loader.ResourceLoader{noFiles{}}
@@ -47,16 +54,15 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 		options.SkipResolveLabels = true
 	}
 
-	// A project no longer shows that an include was skipped.
-	document, err := loader.LoadModelWithContext(context.Background(), details, confine)
-	if err != nil {
+	document, err := loader.LoadModelWithContext(context.Background(), details, confine, p.recordVariables, p.expansion.install)
+	if err := cmp.Or(p.expansion.err, err); err != nil {
 		return nil, err
 	}
 	if document["include"] != nil {
 		return nil, fmt.Errorf("include: %w", ErrNotSelfContained)
 	}
 
-	model, err := loader.LoadWithContext(context.Background(), details, confine, p.recordVariables)
+	model, err := bind(document, loading, details)
 	if err != nil {
 		return nil, err
 	}

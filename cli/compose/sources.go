@@ -2,6 +2,7 @@ package compose
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,6 +72,9 @@ func (p *Project) resolveFiles(model *types.Project) (*types.Project, error) {
 			if err := admitAll(p.files, "service "+name+": label_file", c.LabelFiles...); err != nil {
 				return nil, err
 			}
+			if err := p.expansion.checkVariables(model.Environment, c); err != nil {
+				return nil, err
+			}
 		}
 	}
 
@@ -85,9 +89,8 @@ func (p *Project) resolveFiles(model *types.Project) (*types.Project, error) {
 // compose-go has yet to follow any and has completed the variables with the project's name. After a refusal, it is a
 // loader.ResourceLoader that claims every path and fails.
 type references struct {
-	files   *filetree.Project
-	options *cli.ProjectOptions
-	input   []byte // of the file "-"
+	project *Project
+	details types.ConfigDetails
 
 	isChecked bool
 	followed  []string // the files that were found
@@ -125,16 +128,9 @@ func (r *references) Load(context.Context, string) (string, error) { return "", 
 func (r *references) Dir(string) string { return "" }
 
 func (r *references) check() error {
-	directory, err := r.options.GetWorkingDir()
-	if err != nil {
-		return err
-	}
-
-	for _, file := range r.options.ConfigPaths {
-		if file != "-" {
-			file, _ = filepath.Abs(file) // GetWorkingDir has found the working directory
-		}
-		if err := r.follow(file, scope{directory: directory, working: directory, variables: r.options.Environment}); err != nil {
+	directory := r.details.WorkingDir
+	for _, file := range r.details.ConfigFiles {
+		if err := r.follow(file.Filename, scope{directory: directory, working: directory, variables: r.details.Environment}); err != nil {
 			return err
 		}
 	}
@@ -151,6 +147,9 @@ func (r *references) follow(file string, s scope) error {
 	if len(s.parents) >= depthMax {
 		return fmt.Errorf("%s: include and extends are nested more than %d deep", file, depthMax)
 	}
+	if len(r.followed) > referencesMax {
+		return fmt.Errorf("%s: include and extends name a file more than %d times", file, referencesMax)
+	}
 	s.parents = append(slices.Clone(s.parents), identity)
 	r.followed = append(r.followed, file)
 
@@ -165,7 +164,7 @@ func (r *references) follow(file string, s scope) error {
 
 	// Each document is followed by itself, because a later one can reset the includes of an earlier one.
 	for _, document := range documents {
-		model, err := s.parse(file, document)
+		model, err := s.parse(file, document, &r.project.expansion)
 		if err != nil {
 			return err
 		}
@@ -181,20 +180,16 @@ func (r *references) follow(file string, s scope) error {
 
 // read returns the text of a file that has been admitted. compose-go reports a missing file, if it needs it.
 func (r *references) read(name string) ([]byte, error) {
-	if name == "-" {
-		return r.input, nil
+	for _, file := range r.details.ConfigFiles {
+		if file.Filename == name {
+			return file.Content, nil
+		}
 	}
+
 	if !isFile(name) {
 		return nil, nil
 	}
-
-	file, err := r.files.OpenNamed(name)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-
-	return io.ReadAll(file)
+	return r.project.readFile(name)
 }
 
 // splitDocuments returns the YAML documents of a file.
@@ -221,16 +216,17 @@ func splitDocuments(text []byte) (documents [][]byte, err error) {
 }
 
 // parse returns one document as compose-go sees it before it opens any other file.
-func (s scope) parse(file string, document []byte) (map[string]any, error) {
+func (s scope) parse(file string, document []byte, e *expansion) (map[string]any, error) {
 	// compose-go refuses a model without keys, so an empty section comes first.
 	files := []types.ConfigFile{{Filename: file, Content: []byte("services: {}")}, {Filename: file, Content: document}}
 	details := types.ConfigDetails{WorkingDir: s.directory, ConfigFiles: files, Environment: s.variables.Clone()}
 
-	return loader.LoadModelWithContext(context.Background(), details, func(o *loader.Options) {
+	model, err := loader.LoadModelWithContext(context.Background(), details, e.install, func(o *loader.Options) {
 		o.SetProjectName(s.variables[consts.ComposeProjectName], true)
 		o.SkipInclude, o.SkipExtends, o.ResolvePaths = true, true, false
 		o.SkipValidation, o.SkipNormalization, o.SkipDefaultValues = true, true, true
 	})
+	return model, cmp.Or(e.err, err)
 }
 
 // depthMax bounds a chain of files, which links could make endless.
@@ -250,7 +246,7 @@ func (r *references) followExtends(model map[string]any, s scope) error {
 
 	slices.Sort(bases)
 	for _, base := range slices.Compact(bases) {
-		if err := admitAll(r.files, "extends", base); err != nil {
+		if err := admitAll(r.project.files, "extends", base); err != nil {
 			return err
 		}
 
@@ -310,10 +306,10 @@ func (r *references) followInclude(include types.IncludeConfig, s scope) error {
 		envFiles = []string{path}
 	}
 
-	if err := admitAll(r.files, "include", slices.Concat(files, envFiles)...); err != nil {
+	if err := admitAll(r.project.files, "include", slices.Concat(files, envFiles)...); err != nil {
 		return err
 	}
-	variables, err := dotenv.GetEnvFromFile(s.variables, envFiles)
+	variables, err := r.project.expansion.readVariables(s.variables, dotenv.DotEnv, envFiles...)
 	if err != nil {
 		return err
 	}

@@ -90,10 +90,18 @@ func readSource(a *client.App, project *filetree.Project, configuration string, 
 
 	content, err := project.ReadFile(besideFile(configuration, source.From))
 	if err == nil && source.Path == "" {
-		content = bytes.TrimSuffix(content, []byte("\n")) // added by editors, not part of the secret
+		content = variableText(content)
 	}
 
 	return content, err
+}
+
+// variableText returns the value that a file gives a secret variable. Editors add a byte order mark, carriage returns and a last
+// line break, which are no part of the secret.
+func variableText(file []byte) []byte {
+	text := bytes.TrimPrefix(file, []byte("\ufeff"))
+	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
+	return bytes.TrimSuffix(text, []byte("\n"))
 }
 
 // besideFile resolves a path that a configuration file names.

@@ -32,7 +32,7 @@ type journal struct {
 type stoppedContainer struct {
 	ID        string               `json:"id"`
 	Name      string               `json:"name"`
-	Depth     int                  `json:"depth"` // see survey.depthOf
+	Depth     int                  `json:"depth"` // see compose.Project.Depth
 	Ran       bool                 `json:"ran"`
 	Restart   engine.RestartPolicy `json:"restart"`
 	StartedAt string               `json:"started_at,omitempty"` // its last start, once the move has seen it stopped
@@ -57,7 +57,7 @@ func (j *journal) noteContainers(s *survey) {
 	earlier := j.Containers
 	j.Containers = nil
 	for _, c := range s.own {
-		entry := stoppedContainer{ID: c.ID, Name: c.Name, Depth: s.depthOf(c.Service()), Ran: c.State.Running, Restart: c.HostConfig.RestartPolicy}
+		entry := stoppedContainer{ID: c.ID, Name: c.Name, Depth: s.project.Depth(c.Service()), Ran: c.State.Running, Restart: c.HostConfig.RestartPolicy}
 		if at := slices.IndexFunc(earlier, func(old stoppedContainer) bool { return old.ID == c.ID }); at >= 0 {
 			entry.Ran = entry.Ran || earlier[at].Ran
 			if !entry.Restart.Restarts() {

@@ -373,14 +373,6 @@ func publishes(c engine.Container, port workload.Port) bool {
 	return false
 }
 
-// depthOf returns the length of the longest chain of dependencies below a service. compose-go has refused cycles.
-func (s *survey) depthOf(service string) (depth int) {
-	for dependency := range s.project.Model().Services[service].DependsOn {
-		depth = max(depth, s.depthOf(dependency)+1)
-	}
-	return depth
-}
-
 // hasPrivilege reports whether the project's containers already have what a workload needs from host policy, so that granting it
 // gives the file nothing new. Any container under Docker may take a low port.
 func (s *survey) hasPrivilege(need hostaccess.Need) bool {

@@ -1,0 +1,178 @@
+package compose
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/cli"
+	"github.com/compose-spec/compose-go/v2/dotenv"
+	"github.com/compose-spec/compose-go/v2/loader"
+	"github.com/compose-spec/compose-go/v2/template"
+	"github.com/compose-spec/compose-go/v2/types"
+)
+
+// compose-go takes time and memory without bound, so each input passes these limits before it gets there.
+const (
+	composeSizeMax   = 4 << 20
+	variablesSizeMax = 1 << 20
+	// expansionMax bounds all the text that variables and aliases produce in a project.
+	expansionMax = 32 << 20
+	// lineVariablesMax bounds the references in one line, for each of which compose-go scans the rest of the line.
+	lineVariablesMax = 1000
+	// entriesMax bounds a mapping, whose keys the YAML library compares in pairs.
+	entriesMax = 10_000
+	// referencesMax bounds how often include and extends name a file.
+	referencesMax = 1000
+)
+
+var errExpansion = fmt.Errorf("variables and aliases produce more than %d MiB of text\n"+
+	"  Look for values that repeat each other, as B=$A$A does.", expansionMax>>20)
+
+// expansion counts the text that a project has produced.
+type expansion struct {
+	bytes int
+	err   error // the first limit that was exceeded
+}
+
+// spend reports whether the project may produce some more text.
+func (e *expansion) spend(text string) bool {
+	e.bytes += len(text)
+	if e.bytes > expansionMax && e.err == nil {
+		e.err = errExpansion
+	}
+	return e.err == nil
+}
+
+// admit reports whether a text may be interpolated.
+func (e *expansion) admit(text string) bool {
+	if !e.spend(text) {
+		return false
+	}
+
+	for line := range strings.Lines(text) {
+		if strings.Count(line, "${")-strings.Count(line, "$${") > lineVariablesMax {
+			e.err = fmt.Errorf("a line uses more than %d variables\n  Split the line.", lineVariablesMax)
+			return false
+		}
+	}
+	return true
+}
+
+// lookUp counts the values of variables. Past the limit they are empty, so that nothing grows further.
+func (e *expansion) lookUp(lookup func(string) (string, bool)) func(string) (string, bool) {
+	return func(name string) (string, bool) {
+		value, isSet := lookup(name)
+		if !e.spend(value) {
+			return "", true
+		}
+		return value, isSet
+	}
+}
+
+// install makes a load count its text. The caller checks e.err afterwards.
+func (e *expansion) install(o *loader.Options) {
+	if o.Interpolate == nil {
+		return
+	}
+
+	substitute := o.Interpolate.Substitute
+	o.Interpolate.Substitute = func(text string, variables template.Mapping) (string, error) {
+		if !e.admit(text) {
+			return "", e.err
+		}
+		return substitute(text, e.lookUp(variables))
+	}
+}
+
+// readVariables reads files such as .env. A reference finds a variable in known first, and then in the earlier lines.
+func (e *expansion) readVariables(known types.Mapping, format string, paths ...string) (types.Mapping, error) {
+	variables := types.Mapping{}
+	lookup := e.lookUp(func(name string) (string, bool) {
+		if value, isSet := known[name]; isSet {
+			return value, true
+		}
+		return variables.Resolve(name)
+	})
+
+	for _, path := range paths {
+		text, err := readBounded(path, variablesSizeMax)
+		if err != nil {
+			return nil, err
+		}
+		if bytes.IndexByte(text, 0) >= 0 {
+			return nil, fmt.Errorf("%s is not UTF-8 text\n  Save it as UTF-8. Windows PowerShell writes UTF-16.", path)
+		}
+
+		if e.admit(string(text)) {
+			err = dotenv.ParseWithFormat(bytes.NewReader(text), path, variables, lookup, format)
+		}
+		if e.err != nil {
+			return nil, fmt.Errorf("%s: %w", path, e.err)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	return variables, nil
+}
+
+// withDotEnv is cli.WithDotEnv within the limits.
+func (e *expansion) withDotEnv(o *cli.ProjectOptions) error {
+	variables, err := e.readVariables(o.Environment, dotenv.DotEnv, o.EnvFiles...)
+	o.Environment.Merge(variables)
+	return err
+}
+
+// checkVariables applies the limits to a container's env_file and label_file, which compose-go then reads again.
+func (e *expansion) checkVariables(project types.Mapping, c types.ContainerSpec) error {
+	if len(c.EnvFiles)+len(c.LabelFiles) == 0 {
+		return nil
+	}
+
+	files := slices.Clone(c.EnvFiles)
+	for _, path := range c.LabelFiles {
+		files = append(files, types.EnvFile{Path: path})
+	}
+
+	known := project.Clone().Merge(c.Environment.ToMapping())
+	for _, file := range files {
+		if !isRegular(file.Path) { // compose-go reports a missing file, and a pipe can be read only once
+			continue
+		}
+
+		variables, err := e.readVariables(known, file.Format, file.Path)
+		if err != nil {
+			return err
+		}
+		known = project.Clone().Merge(variables).Merge(known)
+	}
+	return nil
+}
+
+func readBounded(path string, limit int) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	return readAtMost(file, path, limit)
+}
+
+func readAtMost(r io.Reader, name string, limit int) ([]byte, error) {
+	text, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
+	if len(text) > limit {
+		return nil, fmt.Errorf("%s is larger than %d MiB\n  Move large values into files that the services mount.", name, limit>>20)
+	}
+	return text, err
+}
+
+func isRegular(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular()
+}
