@@ -23,8 +23,6 @@ const (
 	expansionMax = 32 << 20
 	// lineVariablesMax bounds the references in one line, for each of which compose-go scans the rest of the line.
 	lineVariablesMax = 1000
-	// entriesMax bounds a mapping, whose keys the YAML library compares in pairs.
-	entriesMax = 10_000
 	// referencesMax bounds how often include and extends name a file.
 	referencesMax = 1000
 )

@@ -1,10 +1,7 @@
 package compose
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
-	"io"
 	"path/filepath"
 	"slices"
 
@@ -18,45 +15,8 @@ type alteration struct {
 	key, written, read string
 }
 
-// readText reads a Compose file, applies the limits to it, and records its altered scalars.
-func (p *Project) readText(r io.Reader, file string) ([]byte, error) {
-	text, err := readAtMost(r, file, composeSizeMax)
-	if err != nil {
-		return nil, err
-	}
-
-	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var document yaml.Node
-		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
-			return text, nil
-		} else if err != nil {
-			return nil, fmt.Errorf("failed to parse %s: %w", file, err)
-		}
-
-		if err := p.scanNode(file, &document); err != nil {
-			return nil, err
-		}
-	}
-}
-
-func (p *Project) scanNode(file string, node *yaml.Node) error {
-	isMapping := node.Kind == yaml.MappingNode
-	if isMapping && len(node.Content)/2 > entriesMax {
-		return fmt.Errorf("%s:%d: a mapping has more than %d keys", file, node.Line, entriesMax)
-	}
-
-	for i, child := range node.Content {
-		if isMapping && i%2 == 1 {
-			p.scanValue(file, node.Content[i-1].Value, child)
-		}
-		if err := p.scanNode(file, child); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (p *Project) scanValue(file, key string, node *yaml.Node) {
+// noteAlteration records the value of a key if YAML alters it.
+func (p *Project) noteAlteration(file, key string, node *yaml.Node) {
 	if node.Kind == yaml.AliasNode {
 		node = node.Alias
 	}

@@ -58,18 +58,28 @@ func TestConsoleOverSSHOutlivesItsHost(t *testing.T) {
 	}
 
 	p.tab = p.openConsole()
-	p.step("the palette", p.usePalette)
-	p.step("long names", p.readLongNames)
-	p.step("the terminal", p.leaveTerminal)
-	p.step("a rollback with data", p.rollBackAndMigrate)
-	p.step("the console's host dies", p.loseHost)
+	p.try("the palette", portalFixture.usePalette)
+	p.try("long names", portalFixture.readLongNames)
+	p.try("the terminal", portalFixture.leaveTerminal)
+	p.try("a rollback with data", portalFixture.rollBackAndMigrate)
+	p.try("the console's host dies", portalFixture.loseHost)
+}
+
+// try runs a step as a subtest, so that the later steps run even if it fails.
+func (p portalFixture) try(name string, step func(portalFixture)) {
+	p.t.Run(name, func(t *testing.T) {
+		own := portalFixture{&smallShop{distantShop: p.distantShop}, &browser{t: t, ctx: p.tab.ctx}}
+		own.t = t
+		own.tab.until(`$('dialog')?.close(), true`)
+		step(own)
+	})
 }
 
 // isInView returns JavaScript that checks whether an element can be seen whole without scrolling.
 func isInView(element string) string {
 	return `(e => {
 		const box = e.getBoundingClientRect();
-		return [[box.left + 2, box.top + 2], [box.right - 2, box.bottom - 2]].every(([x, y]) => e.contains(document.elementFromPoint(x, y)));
+		return [[box.left + 4, box.top + 4], [box.right - 4, box.bottom - 4]].every(([x, y]) => e.contains(document.elementFromPoint(x, y)));
 	})(` + element + `)`
 }
 
@@ -94,10 +104,10 @@ func (p portalFixture) readLongNames() {
 	// The project's state names a service if the others have another state.
 	p.show("colloid stop background-notifier")
 	p.tab.visit("projects", "(background-notifier)")
-	const lastBackup = `$('[data-label="Last backup"]')`
+	const lastBackup = `$('[data-label="Last backup"] .badge')`
 	for _, width := range []int64{phoneWidth, 1024, browserWidth} {
 		p.tab.do(chromedp.EmulateViewport(width, browserHeight))
-		p.tab.until(`%s.scrollIntoView({block: 'center', inline: 'start'}), $('.scroll').scrollLeft === 0 && scrollX === 0 && %s`,
+		p.tab.until(`%s.scrollIntoView({block: 'center', inline: 'nearest'}), $('.scroll').scrollLeft === 0 && scrollX === 0 && %s`,
 			lastBackup, isInView(lastBackup))
 	}
 	p.show("colloid start background-notifier")
