@@ -69,6 +69,7 @@ func TestConsoleOverSSHOutlivesItsHost(t *testing.T) {
 func (p portalFixture) try(name string, step func(portalFixture)) {
 	p.t.Run(name, func(t *testing.T) {
 		own := portalFixture{&smallShop{distantShop: p.distantShop}, &browser{t: t, ctx: p.tab.ctx}}
+		own.laptop = new(*p.laptop)
 		own.t = t
 		own.tab.until(`$('dialog')?.close(), true`)
 		step(own)
