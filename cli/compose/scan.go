@@ -48,7 +48,7 @@ func (p *Project) readText(r io.Reader, file string) ([]byte, error) {
 		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
 			return text, nil
 		} else if err != nil {
-			return nil, fmt.Errorf("failed to parse %s: %w", file, err)
+			return nil, explainSyntaxError(file, text, err)
 		}
 
 		if err := s.scan(&document, "", 0); err != nil {
