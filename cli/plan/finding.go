@@ -67,6 +67,7 @@ const (
 	CodeAuthService   Code = "auth-service"   // the edges could not reach a forward_auth service
 	CodeSourceNetwork Code = "source-network" // a copy can reach its original
 	CodeSharedName    Code = "shared-name"    // two projects have one name in a network
+	CodeGuardLost     Code = "guard-lost"     // an earlier release lacks a route's guard
 	CodeRouteOpened   Code = "route-opened"   // a route loses one of its guards
 	CodePublicPort    Code = "public-port"    // a port is open to everyone
 )

@@ -64,6 +64,9 @@ var guards = []guard{
 	{code: CodePortTaken, level: LevelRefuse, concerns: addsPort, check: checkPorts},
 	{code: CodePortFamilies, level: LevelRefuse, concerns: choosesFamilies, check: checkFamiliesAreKnown, sparesRestores: true},
 
+	// A restore lists the routes that it opens, and asks.
+	{code: CodeGuardLost, level: LevelRefuse, concerns: isRedefined, check: checkReturningRoutes, accept: accept.OpenPorts, sparesRestores: true},
+
 	{code: CodeFailoverLost, level: LevelAsk, concerns: isRedefined, check: checkFailover},
 	{code: CodeSourceNetwork, level: LevelAsk, concerns: isRedefined, check: checkSourceNetworks},
 

@@ -274,6 +274,24 @@ func notePublicPorts(_ *judge, st *Step) (messages []string) {
 // noteOpenedRoutes names the routes that stay reachable and lose a guard. An operator who returns to an earlier release has
 // not written its guards, and so hears of every other change too.
 func noteOpenedRoutes(j *judge, st *Step) (messages []string) {
+	for _, c := range j.guardChanges(st) {
+		if c.isRemoved {
+			messages = append(messages, fmt.Sprintf("warning: %s will no longer be guarded by %s=\n"+
+				"  To keep the guard, deploy a file that has this version of %s and that option.", c.route, c.rule, st.Name()))
+		} else {
+			messages = append(messages, fmt.Sprintf("warning: %s returns to an earlier value of %s=", c.route, c.rule))
+		}
+	}
+	return messages
+}
+
+// guardChange is a guard of a route that a step removes, or returns to an earlier value.
+type guardChange struct {
+	route, rule string
+	isRemoved   bool
+}
+
+func (j *judge) guardChanges(st *Step) (changes []guardChange) {
 	var before []workload.Ingress
 	for _, old := range st.previous {
 		before = append(before, old.Ingress...)
@@ -301,16 +319,13 @@ func noteOpenedRoutes(j *judge, st *Step) (messages []string) {
 			was, next := old.Rule(rule), st.Spec.Ingress[at].Rule(rule)
 			returns := next != was && st.Origin == FromCluster
 
-			switch {
-			case next == "" && (route.Rule(rule) != "" || returns):
-				messages = append(messages, fmt.Sprintf("warning: %s will no longer be guarded by %s=\n"+
-					"  To keep the guard, deploy a file that has this version of %s and that option.", route.Name(), rule, st.Name()))
-			case returns:
-				messages = append(messages, fmt.Sprintf("warning: %s returns to an earlier value of %s=", route.Name(), rule))
+			isRemoved := next == "" && (route.Rule(rule) != "" || returns)
+			if isRemoved || returns {
+				changes = append(changes, guardChange{route.Name(), rule, isRemoved})
 			}
 		}
 	}
-	return messages
+	return changes
 }
 
 // networkName is a name that a workload has in one network.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
@@ -101,6 +102,7 @@ pass --restore-secrets or --keep-secrets.`,
 	flags.BoolVar(&r.removeOrphans, "remove-orphans", false, "delete the services that the release did not have")
 	r.dataFlags.addTo(command)
 	r.Wait.RegisterForRelease(command)
+	a.RegisterAccept(command, accept.OpenPorts)
 	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
 	return a.InProject(command)
 }

@@ -238,7 +238,12 @@ func scenarios() []scenario {
 		},
 		{
 			code: plan.CodeRouteOpened, level: note, says: "no longer be guarded by allow=",
-			before: db(route + " allow=192.0.2.0/24"), after: db(route), through: allUpdates,
+			before: db(route + " allow=192.0.2.0/24"), after: db(route),
+			through: []string{apply, dryRun, fromFile, take, withData, rollback + " --accept open-ports"},
+		},
+		{
+			code: plan.CodeGuardLost, level: refuse, says: "would open a.example", before: db(route + " allow=192.0.2.0/24"), after: db(route),
+			through: []string{rollback, rollback + " --force"}, spares: []string{apply, take, withData, rollback + " --accept open-ports"},
 		},
 		{code: plan.CodePublicPort, level: note, says: "opens 8080:80", before: db(""), after: db(port), through: allUpdates},
 		{code: plan.CodePublicPort, level: note, says: "opens 8080:80", after: db(port), through: []string{restore, dataFrom + " --dry-run"}},
