@@ -13,8 +13,8 @@ import (
 func DefaultFiles(o Options) ([]string, error) {
 	p := &Project{files: o.Sources}
 	steps := []cli.ProjectOptionsFn{
-		cli.WithWorkingDirectory(o.Directory), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...), p.admitNamed(o),
-		p.expansion.withDotEnv, cli.WithConfigFileEnv,
+		cli.WithWorkingDirectory(o.Directory), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...),
+		p.admitNamed(o), p.withDotEnv, cli.WithConfigFileEnv,
 	}
 	if HasDefaultFile(o.Directory) {
 		steps = append(steps, cli.WithDefaultConfigPath)

@@ -87,7 +87,8 @@ func (e *expansion) install(o *loader.Options) {
 }
 
 // readVariables reads files such as .env. A reference finds a variable in known first, and then in the earlier lines.
-func (e *expansion) readVariables(known types.Mapping, format string, paths ...string) (types.Mapping, error) {
+func (p *Project) readVariables(known types.Mapping, format string, paths ...string) (types.Mapping, error) {
+	e := &p.expansion
 	variables := types.Mapping{}
 	lookup := e.lookUp(func(name string) (string, bool) {
 		if value, isSet := known[name]; isSet {
@@ -97,7 +98,7 @@ func (e *expansion) readVariables(known types.Mapping, format string, paths ...s
 	})
 
 	for _, path := range paths {
-		text, err := readBounded(path, variablesSizeMax)
+		text, err := p.readBounded(path, variablesSizeMax)
 		if err != nil {
 			return nil, err
 		}
@@ -120,14 +121,14 @@ func (e *expansion) readVariables(known types.Mapping, format string, paths ...s
 }
 
 // withDotEnv is cli.WithDotEnv within the limits.
-func (e *expansion) withDotEnv(o *cli.ProjectOptions) error {
-	variables, err := e.readVariables(o.Environment, dotenv.DotEnv, o.EnvFiles...)
+func (p *Project) withDotEnv(o *cli.ProjectOptions) error {
+	variables, err := p.readVariables(o.Environment, dotenv.DotEnv, o.EnvFiles...)
 	o.Environment.Merge(variables)
 	return err
 }
 
 // checkVariables applies the limits to a container's env_file and label_file, which compose-go then reads again.
-func (e *expansion) checkVariables(project types.Mapping, c types.ContainerSpec) error {
+func (p *Project) checkVariables(project types.Mapping, c types.ContainerSpec) error {
 	if len(c.EnvFiles)+len(c.LabelFiles) == 0 {
 		return nil
 	}
@@ -143,7 +144,7 @@ func (e *expansion) checkVariables(project types.Mapping, c types.ContainerSpec)
 			continue
 		}
 
-		variables, err := e.readVariables(known, file.Format, file.Path)
+		variables, err := p.readVariables(known, file.Format, file.Path)
 		if err != nil {
 			return err
 		}
@@ -152,8 +153,9 @@ func (e *expansion) checkVariables(project types.Mapping, c types.ContainerSpec)
 	return nil
 }
 
-func readBounded(path string, limit int) ([]byte, error) {
-	file, err := os.Open(path)
+// readBounded reads a file that has been admitted.
+func (p *Project) readBounded(path string, limit int) ([]byte, error) {
+	file, err := p.files.OpenNamed(path)
 	if err != nil {
 		return nil, err
 	}

@@ -19,7 +19,7 @@ import (
 // openFiles loads a project as docker compose does.
 func (p *Project) openFiles(o Options) (*types.Project, error) {
 	options, err := cli.NewProjectOptions(o.Files, cli.WithWorkingDirectory(o.Directory), cli.WithEnv(o.Variables), cli.WithOsEnv,
-		cli.WithEnvFiles(o.EnvFiles...), p.admitNamed(o), p.expansion.withDotEnv, cli.WithName(o.Name))
+		cli.WithEnvFiles(o.EnvFiles...), p.admitNamed(o), p.withDotEnv, cli.WithName(o.Name))
 	if err != nil {
 		return nil, err
 	}

@@ -72,7 +72,7 @@ func (p *Project) resolveFiles(model *types.Project) (*types.Project, error) {
 			if err := admitAll(p.files, "service "+name+": label_file", c.LabelFiles...); err != nil {
 				return nil, err
 			}
-			if err := p.expansion.checkVariables(model.Environment, c); err != nil {
+			if err := p.checkVariables(model.Environment, c); err != nil {
 				return nil, err
 			}
 		}
@@ -309,7 +309,7 @@ func (r *references) followInclude(include types.IncludeConfig, s scope) error {
 	if err := admitAll(r.project.files, "include", slices.Concat(files, envFiles)...); err != nil {
 		return err
 	}
-	variables, err := r.project.expansion.readVariables(s.variables, dotenv.DotEnv, envFiles...)
+	variables, err := r.project.readVariables(s.variables, dotenv.DotEnv, envFiles...)
 	if err != nil {
 		return err
 	}

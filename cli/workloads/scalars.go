@@ -23,7 +23,8 @@ func checkScalars(a *client.App, project *compose.Project, stored map[string]*wo
 		isDeployed := key != ""
 		if isDeployed && scalar.Variable != "" {
 			var err error
-			if isDeployed, err = hasVariable(a, key, scalar.Variable); err != nil {
+			isDeployed, err = hasVariable(a, key, scalar.Variable)
+			if err != nil {
 				return err
 			}
 		}
