@@ -9,6 +9,7 @@ import (
 
 func TestRestartRunsAJobWithoutReplicasOnlyByName(t *testing.T) {
 	d := clitest.New(t)
+	d.Status = nil
 	d.Hold("job shop-migrate { project shop; image a; replicas 0 }", "spread shop-web { project shop; image a; replicas 0 }")
 
 	d.Run("", "restart", "shop").Expect(t, exit.OK, "shop-web unchanged\n")
