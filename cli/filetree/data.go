@@ -66,7 +66,7 @@ func IsGone(err error) bool {
 // outside does os.Root return no Errno.
 func changedOr(err error) error {
 	errno, isErrno := errors.AsType[syscall.Errno](err)
-	if !isErrno || errno == syscall.ELOOP || errno == syscall.EINVAL || errno == syscall.ENXIO {
+	if !isErrno || slices.Contains([]syscall.Errno{syscall.ELOOP, syscall.EINVAL, syscall.ENXIO}, errno) {
 		return ErrChanged
 	}
 	return err

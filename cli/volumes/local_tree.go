@@ -18,7 +18,7 @@ import (
 
 var errNoTree = errors.New("it is neither a directory nor a regular file")
 
-// localTree is what one walk has found out about a local directory.
+// localTree is the result of one walk of a local directory.
 type localTree struct {
 	data        *filetree.Data // nil if the directory does not exist
 	size        treeSize
@@ -106,7 +106,7 @@ func (t *localTree) add(e filetree.Entry) {
 	}
 }
 
-// review says what a copy of the tree would change, and returns its size.
+// review warns of the changes that a copy of the tree would make, and returns its size.
 func (t *localTree) review(say func(format string, arguments ...any)) treeSize {
 	if t.withLargeID != "" {
 		say("warning: containers have only the user and group IDs 0 to 65535, so larger IDs, such as those of %s, are reduced modulo 65536",

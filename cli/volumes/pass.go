@@ -15,7 +15,7 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-// A pass makes a hidden tree on a volume's owner equal to a directory, and sends only what differs; see package passes. An early pass
+// A pass makes a hidden tree on a volume's owner equal to a directory, and sends only the differences; see package passes. An early pass
 // runs while the directory is in use. The last pass needs a directory that stands still, and creates the volume. The next pass
 // continues one that was interrupted.
 
@@ -70,7 +70,7 @@ func (p *pass) send(conn *volumepb.Conn, merge func() ([]byte, error)) error {
 	defer stream.stop()
 
 	p.changes = passes.NewWriter(stream)
-	defer p.changes.Flush() //nolint:errcheck // after an error, the owner keeps what it can still get
+	defer p.changes.Flush() //nolint:errcheck // after an error, the owner keeps the changes that still arrive
 
 	if err := p.askForPieces(indexWindow); err != nil {
 		return err

@@ -65,6 +65,7 @@ func (f *copyFixture) staged() string { return f.root + "/.cache.data/tree/data"
 // passOptions describe one pass, and its faults.
 type passOptions struct {
 	isLast     bool
+	isEmpty    bool   // the volume is to have an empty file in place of the source
 	cutAfter   int    // the connection breaks after so many bytes of changes, unless it is 0
 	crashAfter int    // the owner dies after so many steps, unless it is 0
 	onStart    func() // is called once it is decided which entries have settled
@@ -141,12 +142,19 @@ func (f *copyFixture) pass(o passOptions) (sent uint64, err error) {
 	ours, theirs := net.Pipe()
 	conn := volumepb.NewConn(&faultyConn{Conn: ours, passOptions: o})
 
+	merge := func() ([]byte, error) {
+		if o.isEmpty {
+			return nil, p.sendEmpty(true)
+		}
+		return p.sendTree(data)
+	}
+
 	var sides sync.WaitGroup
 	var sendErr error
 	sides.Go(func() { f.serve(theirs, o) })
 	sides.Go(func() {
 		last := &volumepb.Reply{Done: true}
-		if sendErr = p.send(conn, func() ([]byte, error) { return p.sendTree(data) }); sendErr != nil {
+		if sendErr = p.send(conn, merge); sendErr != nil {
 			last.Error = sendErr.Error()
 		}
 		_ = conn.Send(last)

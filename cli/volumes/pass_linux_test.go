@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/cli/filetree"
 	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/passes"
 	"colloid.net/ipc/volumepb"
 )
@@ -99,6 +100,30 @@ func TestPassNeverPatchesAFileWithAnotherName(t *testing.T) {
 	f.expectCopy(f.root + "/data")
 	if other, err := os.ReadFile(f.root + "/elsewhere"); err != nil || !bytes.Equal(other, content) {
 		t.Errorf("the other name has changed: %v", err)
+	}
+}
+
+// An earlier attempt may have copied another kind of source.
+func TestPassOfASingleFile(t *testing.T) {
+	for _, isEmpty := range []bool{false, true} {
+		f := newCopyFixture(t)
+		content := randomBlocks(2)
+		f.writeAt("file", content, 0)
+		f.writeAt(workload.SingleFile, randomBlocks(3), 0)
+		f.writeAt("~", randomBlocks(1), 0)
+		f.mustPass(false)
+
+		f.source += "/file"
+		_, err := f.pass(passOptions{isLast: true, isEmpty: isEmpty})
+		f.must(err)
+		if isEmpty {
+			content = nil
+		}
+
+		got, err := os.ReadFile(f.root + "/data/" + workload.SingleFile)
+		if entries := f.describe(f.root + "/data"); err != nil || len(entries) != 2 || !bytes.Equal(got, content) {
+			t.Errorf("the volume has %v: %v", entries, err)
+		}
 	}
 }
 

@@ -123,7 +123,7 @@ func (p *pass) sendEmpty(isFile bool) error {
 	return err
 }
 
-// sendEntry sends what differs of one entry, which belongs below top. If the entry is gone, it has sent nothing of it, and the next call
+// sendEntry sends the differences of one entry, which belongs below top. If the entry is gone, it has sent nothing of it, and the next call
 // deletes the stored one.
 func (p *pass) sendEntry(data *filetree.Data, top string, e filetree.Entry, version filetree.Version) error {
 	// A rename of a directory can change which name of a file comes first, and changes no Version. So later names are always sent.
@@ -135,7 +135,9 @@ func (p *pass) sendEntry(data *filetree.Data, top string, e filetree.Entry, vers
 	if err := p.deleteBefore(name); err != nil {
 		return err
 	}
-	if version != (filetree.Version{}) && p.index.IsAt(name) && p.index.Version() == passes.Version(version) {
+
+	isStored := p.index.IsAt(name) && p.index.Version() == passes.Version(version)
+	if version != (filetree.Version{}) && isStored {
 		p.index.NextFile()
 		if e.HasContent() {
 			p.covered.Add(uint64(e.Info.Size()))
@@ -209,7 +211,7 @@ func (p *pass) skipHashes() {
 
 // sendBlocks sends the blocks of a file that differ from the stored ones. It does not read holes.
 func (p *pass) sendBlocks(file *os.File, info fs.FileInfo) error {
-	defer p.skipHashes() // the owner cuts off what lies beyond the size
+	defer p.skipHashes() // the owner cuts off the blocks beyond the size
 
 	for offset, size := int64(0), info.Size(); offset < size; {
 		start := min(filetree.SkipHole(file, info, offset), size)

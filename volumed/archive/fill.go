@@ -21,8 +21,8 @@ import (
 )
 
 // A fill gives a volume its first content. Its passes build the tree in a stage beside the group's volumes. The last one makes the tree
-// durable, and then renames it to the volume's name, which must not exist. A volume is therefore either absent or complete, whatever is
-// interrupted, and a fill never replaces data. runnerd starts no instance while a volume that awaits data is absent.
+// durable, and then renames it to the volume's name, which must not exist. A volume is therefore either absent or complete after any
+// interruption, and a fill never replaces data. runnerd starts no instance while a volume that awaits data is absent.
 //
 // The sender decides which files are the same as before. If it lies, it spoils only a volume whose content it chooses anyway.
 

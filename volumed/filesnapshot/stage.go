@@ -29,7 +29,7 @@ const (
 
 // A Stage is the hidden directory in which the passes of a first copy build a volume; see package passes.
 //
-// A stage has an index only while that describes exactly what is durable in its tree. A synchronous volume's file system may come from
+// A stage has an index only while that describes exactly the durable state of its tree. A synchronous volume's file system may come from
 // another host, so a stage is as untrusted as the changes. Only one pass may use it at a time.
 type Stage struct {
 	// Stored is about the bytes that the tree took on the disk before this pass.
@@ -128,7 +128,7 @@ func StageSize(path string) (size uint64) {
 		return size
 	}
 
-	_ = filepath.WalkDir(path, func(path string, _ fs.DirEntry, _ error) error { // it counts what it can see
+	_ = filepath.WalkDir(path, func(path string, _ fs.DirEntry, _ error) error { // an unreadable entry does not count
 		var stat unix.Stat_t
 		if unix.Lstat(path, &stat) == nil {
 			size += uint64(stat.Blocks) * 512

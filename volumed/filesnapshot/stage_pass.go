@@ -352,7 +352,8 @@ func (p *patcher) put(changes *passes.Reader) error {
 func (p *patcher) mayKeep(parent *os.File, e *volumepb.Entry) bool {
 	old := p.old.Entry
 	if !hardLink(e) || !hardLink(old) {
-		return (kind(e) == unix.S_IFDIR && kind(old) == unix.S_IFDIR) || (hasContent(e) && hasContent(old))
+		areDirectories := kind(e) == unix.S_IFDIR && kind(old) == unix.S_IFDIR
+		return areDirectories || (hasContent(e) && hasContent(old))
 	}
 
 	// The first name may have been replaced since.
