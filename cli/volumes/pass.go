@@ -66,7 +66,7 @@ func (p *pass) receive(r *volumepb.Reply) error {
 
 // send writes the changes. merge puts all entries of the source, and returns its fingerprint.
 func (p *pass) send(conn *volumepb.Conn, merge func() ([]byte, error)) error {
-	stream := keepAlive(conn)
+	stream := keepAlive(p.ctx, conn)
 	defer stream.stop()
 
 	p.changes = passes.NewWriter(stream)
@@ -134,24 +134,20 @@ func (s *indexStream) Read(to []byte) (int, error) {
 type liveStream struct {
 	mutex   sync.Mutex
 	conn    *volumepb.Conn
-	stopped chan struct{}
+	cancel  func()
 	ticking sync.WaitGroup
 }
 
-func keepAlive(conn *volumepb.Conn) *liveStream {
-	s := &liveStream{conn: conn, stopped: make(chan struct{})}
+func keepAlive(ctx context.Context, conn *volumepb.Conn) *liveStream {
+	s := &liveStream{conn: conn}
+	ctx, s.cancel = context.WithCancel(ctx)
 	s.ticking.Go(func() {
-		for ticks := time.Tick(keepAliveInterval); ; {
-			select {
-			case <-s.stopped:
-				return
-			case <-ticks:
-			}
-
+		_ = client.Poll(ctx, keepAliveInterval, func() (bool, error) { // the next write reports a broken stream
 			s.mutex.Lock()
-			_ = conn.Send(&volumepb.Reply{}) // the next write reports a broken stream
-			s.mutex.Unlock()
-		}
+			defer s.mutex.Unlock()
+
+			return false, conn.Send(&volumepb.Reply{})
+		})
 	})
 	return s
 }
@@ -164,7 +160,7 @@ func (s *liveStream) Write(p []byte) (int, error) {
 }
 
 func (s *liveStream) stop() {
-	close(s.stopped)
+	s.cancel()
 	s.ticking.Wait()
 }
 
