@@ -8,12 +8,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 
 	"golang.org/x/sys/unix"
-
-	"colloid.net/internal/testenv"
 )
 
 //go:embed host_image.sh
@@ -27,21 +24,29 @@ func HostImage(ctx context.Context, packages ...string) (string, error) {
 
 // HostImageOf is like HostImage for the Debian release with a code name. "" means this machine's.
 func HostImageOf(ctx context.Context, release string, packages ...string) (string, error) {
+	added := strings.Join(packages, ",")
+	digest := sha256.Sum256([]byte(hostImageScript + added + release))
+	return cached("hosts", fmt.Sprintf("debian-%x.ext4", digest[:6]), func(image string) error {
+		build := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-euc", hostImageScript, "sh", image, added, release)
+		return runQuietly("build the hosts' disk image", build)
+	})
+}
+
+// cached returns the path of an entry in a section of the user's cache directory. If the entry is missing, build must create it
+// in one step.
+func cached(section, name string, build func(path string) error) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", err
 	}
 
-	directory := filepath.Join(cache, "colloid", "hosts")
+	directory := filepath.Join(cache, "colloid", section)
+	path := filepath.Join(directory, name)
+	if _, err := os.Stat(path); err == nil {
+		return path, nil
+	}
 	if err := os.MkdirAll(directory, 0o700); err != nil {
 		return "", err
-	}
-
-	added := strings.Join(packages, ",")
-	digest := sha256.Sum256([]byte(hostImageScript + added + release))
-	image := filepath.Join(directory, fmt.Sprintf("debian-%x.ext4", digest[:6]))
-	if _, err := os.Stat(image); err == nil {
-		return image, nil
 	}
 
 	// The tests of several packages may ask at once.
@@ -54,31 +59,10 @@ func HostImageOf(ctx context.Context, release string, packages ...string) (strin
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		return "", fmt.Errorf("lock %s: %w", directory, err)
 	}
-	if _, err := os.Stat(image); err == nil {
-		return image, nil
+	if _, err := os.Stat(path); err == nil {
+		return path, nil
 	}
-
-	build := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-euc", hostImageScript, "sh", image, added, release)
-	return image, runQuietly("build the hosts' disk image", build)
-}
-
-// BuildRelease writes a release to a directory: the .deb packages for this machine's architecture, uncompressed and
-// signed with a new key. If binaries names a directory, the packages contain its programs, which keep the version that
-// they have. Otherwise the programs are built.
-func BuildRelease(ctx context.Context, directory, version, binaries string) error {
-	root, err := testenv.ModuleRoot()
-	if err != nil {
-		return err
-	}
-
-	const script = `packaging/build "$2" "$1" "$3"
-		ssh-keygen -q -t ed25519 -N '' -f "$1/key"
-		packaging/sign "$1/key" "$1"`
-	build := exec.CommandContext(ctx, "sh", "-euc", script, "sh", directory, version, runtime.GOARCH)
-	build.Dir = root
-	build.Env = append(os.Environ(), "FORMATS=deb", "DEB_COMPRESSION=none", "BINARIES="+binaries,
-		"SOURCE_DATE_EPOCH=1700000000") // any date will do, and this one needs no Git history
-	return runQuietly("build release "+version, build)
+	return path, build(path)
 }
 
 // runQuietly runs a command, and shows its output only in the error.
