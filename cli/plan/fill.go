@@ -63,10 +63,12 @@ func (p *planner) awaitData(st *Step, v *workload.Volume) error {
 			st.Name(), v.Name, cmdline.Format("colloid volumes import %s FILE", group)))
 	}
 
-	// The volume's content cannot tell whether it stands for a file, because containers write it.
+	// The volume's content is a poor sign that it stands for a file, because containers write it. Only the filled volumes of format 1
+	// rely on that sign, since the mark would replace their containers.
 	source, hasSource := st.Sources[v.Name]
 	isPresumedFile := isNew && source.Type == SourceUnseen && source.IsFile
-	v.IsFile = v.IsFile || source.Type == SourceFile || isPresumedFile
+	isInUse := !isNew && v.AwaitData > 0
+	v.IsFile = v.IsFile || (source.Type == SourceFile && !isInUse) || isPresumedFile
 
 	if !hasSource || st.AwaitsImport {
 		return nil

@@ -29,7 +29,7 @@ type Volume struct {
 }
 
 // SingleFile is the only entry of a volume with [Volume.IsFile]. Containers mount that entry in place of the volume.
-// The name means nothing in any other volume, because a container may have made it.
+// The specs of format 1 lack that mark, so a filled volume that has nothing else counts as a file too.
 const SingleFile = ".colloid-file"
 
 // Fill names a directory or a file that becomes the first content of a volume. The caller must copy them, because

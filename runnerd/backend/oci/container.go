@@ -186,6 +186,7 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 		}
 
 		mount.Source = filepath.Join(j.VolumeRoot, v.Name) // another process mounts it
+		v.IsFile = v.IsFile || isUnmarkedFile(mount.Source, v, rootfs)
 		mount.Source, err = partOf(mount.Source, v, firstID)
 		if err != nil {
 			return nil, fmt.Errorf("create %s in volume %s: %w", v.Subpath, v.Name, err)
