@@ -121,7 +121,9 @@ func (c *Client) withCell(cell string, work func(*volumepb.Conn) error) error {
 		err = errors.New("volumed closed the connection")
 	}
 	if err != nil {
-		return exit.Errorf(exit.Failed, "volume %s on %s: %w", c.Name, client.CellName(c.status, cell), err)
+		host := client.CellName(c.status, cell)
+		info, _ := client.FindCell(c.status.Cells, cell) // an unknown cell has no version
+		return exit.Errorf(exit.Failed, "volume %s on %s: %w%s", c.Name, host, err, client.VersionDetail(host, info.Version))
 	}
 
 	return nil

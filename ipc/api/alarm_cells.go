@@ -42,6 +42,10 @@ var (
 		"A host has started, and no other host has answered yet. The host makes no changes meanwhile.",
 		"Check the network, and that the other hosts are up.")
 
+	AlarmProcessOutdated = defineAlarm("process-outdated",
+		"An upgrade has left a shim, a volume's holder or the WireGuard process running, so that no workload had to stop. It lacks the new version's fixes.",
+		"Restart the service to replace its shim. Reboot the host to replace all of them.")
+
 	AlarmDaemonCrashing = defineAlarm("daemon-crashing",
 		"A Colloid daemon has exited several times within a few minutes.",
 		"Fix the cause of the error that the alarm shows.")
