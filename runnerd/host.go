@@ -102,7 +102,7 @@ func (s *Supervisor) hostAlarms() []api.Alarm {
 			"Start systemd-journald on that host, or remove the setting with `colloid cluster policy rm runnerd`.").ForItem("runnerd"))
 	}
 
-	alarms = append(alarms, s.drift.alarms...)
+	alarms = slices.Concat(alarms, s.drift.alarms, s.outdatedAlarms())
 	return slices.Concat(alarms, s.trouble, s.resources.alarms, s.recorder.memory.alarms, s.network.alarms, s.publisher.alarms(), s.alarms)
 }
 

@@ -16,6 +16,9 @@ func (s *Supervisor) checkPolicy() {
 	if s.drift.refresh(s.options.Directory) {
 		s.relist()
 	}
+	if s.outdated.refresh() {
+		s.relist()
+	}
 	if !s.policyFile.Refresh() {
 		return
 	}

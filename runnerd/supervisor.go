@@ -65,6 +65,7 @@ type Supervisor struct {
 	fileAlarms  []api.Alarm // see layerSizes.alarms
 	verifier    verifier
 	drift       driftWatch
+	outdated    outdatedWatch
 	session     *session
 	launchSlot  time.Duration
 	access      *access.Server

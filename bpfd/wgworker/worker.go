@@ -22,6 +22,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"colloid.net/internal/idle"
+	"colloid.net/internal/resident"
 	"colloid.net/ipc/unixsock"
 )
 
@@ -44,7 +45,7 @@ const (
 // WireGuard's cross-platform configuration protocol. The caller keeps its copies of the files.
 func Start(tun, udp, control *os.File) error {
 	command := exec.Command("/proc/self/exe", Argument)
-	command.Args[0], command.Dir, command.Env = os.Args[0], "/", []string{}
+	command.Args[0], command.Dir, command.Env = os.Args[0], "/", []string{resident.Variable()}
 	command.ExtraFiles = []*os.File{tun, udp, control}
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if os.Geteuid() == 0 {

@@ -45,6 +45,8 @@ func listCellsCommand(a *client.App) *cobra.Command {
 				if format == client.FormatJSON {
 					return a.PrintJSON(status.Cells)
 				}
+
+				defer a.NoteOutdatedProcesses(status)
 				return printCells(a.Output, status.Cells)
 			})
 		},

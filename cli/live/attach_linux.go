@@ -36,6 +36,9 @@ func (h *host) attach() (original string, err error) {
 	if err := h.checkGrants(); err != nil {
 		return "", err
 	}
+	if err := h.checkHolder(); err != nil {
+		return "", err
+	}
 
 	if h.hasPlaceholder() {
 		return "", h.resume(list)

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/idle"
+	"colloid.net/internal/resident"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/sandbox"
 )
@@ -97,7 +98,7 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 		files = placeExtra(files, i, extra.Fd())
 	}
 
-	pid, err := forkSelf(ArgumentShim, files, &syscall.SysProcAttr{Setsid: true}, c.mark())
+	pid, err := forkSelf(ArgumentShim, files, &syscall.SysProcAttr{Setsid: true}, c.mark(), resident.Variable())
 	null.Close()
 	configRead.Close()
 	if err != nil {

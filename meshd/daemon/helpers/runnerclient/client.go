@@ -241,6 +241,9 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 	for _, reported := range hello.Alarms {
 		alarm := controller.HelperAlarm(reported).ForItem(reported.Item)
 		alarm.Text = "runnerd: " + alarm.Text
+		if alarm.Code == api.AlarmProcessOutdated { // every upgrade causes it
+			alarm.Severity = api.Info
+		}
 		if reported.Workload != "" {
 			alarm = alarm.Affecting(reported.Workload)
 		}
