@@ -20,7 +20,7 @@ USER_FLAGS := $(shell $(GO) env GOFLAGS)
 export PATH := $(GO:/go=):$(PATH)
 endif
 
-VERSION  ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
+VERSION  ?= $(shell packaging/version)
 PREFIX   ?= /usr
 DESTDIR  ?=
 T        ?= 60s

@@ -56,7 +56,7 @@ func addVerbAliases(command *cobra.Command) {
 func cellsCommand(a *client.App) *cobra.Command {
 	command := cluster.CellsCommand(a)
 	command.AddCommand(provision.AddCommand(a), provision.ReplaceCommand(a), provision.UpgradeCommand(a), provision.RebootCommand(a))
-	command.AddCommand(host.LogLevelCommand(a), host.ProfileCommand(a))
+	command.AddCommand(host.LogLevelCommand(a), host.ProfileCommand(a), provision.CheckFormatCommand(a))
 	return command
 }
 

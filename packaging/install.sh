@@ -12,6 +12,8 @@ release_key=''
 release_url=''
 # And its version. An older release has a valid signature too, so without this a mirror could serve one with known flaws.
 release_version=''
+# `colloid cells upgrade` reads the release's format here.
+release_format=3
 
 fail() {
 	echo "install.sh: $*" >&2
@@ -74,6 +76,7 @@ check_dependencies() {
 install_archive() {
 	rm -rf usr etc scripts
 	tar -xzf "$1"
+	[ ! -e scripts/preinstall ] || sh scripts/preinstall
 	find usr etc -type f | while read -r file; do
 		case $file in etc/*) [ ! -e "/$file" ] || continue ;; esac
 		install -Dm "$(stat -c %a "$file")" "$file" "/$file.new"

@@ -40,6 +40,7 @@ contents:
   - {src: changelog.Debian.gz, dst: /usr/share/doc/colloid/, packager: deb}
   - {src: packaging/lintian-overrides, dst: /usr/share/lintian/overrides/colloid, packager: deb, file_info: {mode: 0o644}}
 scripts:
+  preinstall: packaging/scripts/preinstall
   postinstall: packaging/scripts/postinstall
   preremove: packaging/scripts/preremove
   postremove: packaging/scripts/postremove

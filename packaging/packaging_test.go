@@ -1,5 +1,3 @@
-// Package packaging tests the release scripts with stand-in packages. `make check-packages` and `make vm SUITE=install` test
-// the real ones.
 package packaging
 
 import (
@@ -13,6 +11,8 @@ import (
 
 	"colloid.net/internal/testenv"
 )
+
+// These tests use stand-in packages. `make check-packages` and `make vm SUITE=install` test the real ones.
 
 // prelude builds a signed release in dist, and defines run, which runs an install.sh with stand-ins for root and dpkg.
 const prelude = `set -eu
@@ -190,7 +190,8 @@ func TestReleaseChecksGoAndTheURL(t *testing.T) {
 }
 
 func TestScriptsParse(t *testing.T) {
-	for _, script := range []string{"build", "check", "check-go", "notices", "release", "scripts/postinstall", "scripts/preremove", "scripts/postremove"} {
+	for _, script := range []string{"build", "check", "check-go", "notices", "release", "repack", "version",
+		"scripts/preinstall", "scripts/postinstall", "scripts/preremove", "scripts/postremove"} {
 		if output, err := exec.Command("sh", "-n", script).CombinedOutput(); err != nil {
 			t.Errorf("%s: %v: %s", script, err, output)
 		}

@@ -28,7 +28,8 @@ volumes. The --no flags turn these off; to turn one off later, use "colloid clus
 volumes, the host's kernel mounts ext4 images that other hosts have written.
 
 Without --packages, the command looks for Colloid's packages in $COLLOID_PACKAGES, then where this context last
-found them, and then in ../dist, relative to the colloid binary.`
+found them, and then in ../dist, relative to the colloid binary. Otherwise it copies the .deb that is installed on this
+machine. A new host must get the version that the cluster runs.`
 
 // registerSetUp adds the flags of a command that sets up hosts.
 func (o *options) registerSetUp(command *cobra.Command) {

@@ -24,34 +24,77 @@ const environmentPackages = "COLLOID_PACKAGES"
 
 // source is the output of `make packages`.
 type source struct {
-	location string // a directory or an HTTPS URL; empty if none is known
+	location string // a directory, a package or an HTTPS URL; empty if none is known
 	key      string // the OpenSSH public key that must have signed it; a directory needs none
+
+	checksums   string // set only for a package
+	isInstalled bool   // the package is a temporary copy of the one on this machine
 }
 
-func (s source) String() string { return s.location }
+func (s source) String() string {
+	if s.isInstalled {
+		return "this machine"
+	}
+	return s.location
+}
 
 // remember makes s the default of a context.
-func (s source) remember(c *client.Context) { c.Packages, c.PackagesKey = s.location, s.key }
+func (s source) remember(c *client.Context) {
+	if !s.isInstalled {
+		c.Packages, c.PackagesKey = s.location, s.key
+	}
+}
 
 // packageFlags select a source.
-type packageFlags struct{ packages, keyFile string }
+type packageFlags struct {
+	packages, keyFile string
+
+	found *source // by findSource, which may take seconds
+}
 
 func (p *packageFlags) register(command *cobra.Command) {
-	command.Flags().StringVar(&p.packages, "packages", "", "`DIRECTORY` or HTTPS URL with the output of \"make packages\"")
+	command.Flags().StringVar(&p.packages, "packages", "", "`PATH` or HTTPS URL of a release's directory, or the path of one package")
 	command.Flags().StringVar(&p.keyFile, "packages-key", "", "`FILE` with the public key that has signed the packages; a URL needs it")
 }
 
 // findSource returns the packages that the flags or the context select.
-func (p *packageFlags) findSource(a *client.App, c *client.Context) (source, error) {
+func (p *packageFlags) findSource(ctx context.Context, a *client.App, c *client.Context) (source, error) {
+	if p.found != nil {
+		return *p.found, nil
+	}
+
+	s, err := p.namedSource(a, c)
+	if err == nil && s.location == "" {
+		s, err = installedSource(ctx, a)
+	}
+	if err == nil {
+		p.found = &s
+	}
+	return s, err
+}
+
+// namedSource is like findSource, but returns an empty source if nothing names one.
+func (p *packageFlags) namedSource(a *client.App, c *client.Context) (source, error) {
 	location, err := findLocation(a, p.packages, c.Packages)
 	if err != nil {
 		return source{}, err
 	}
 
 	key, err := readSSHKey(a, p.keyFile)
-	s := source{location, key}
-	if err != nil || !s.isURL() {
-		return s, err
+	if err != nil {
+		return source{}, err
+	}
+
+	info, err := os.Stat(location)
+	isFile := err == nil && info.Mode().IsRegular()
+	s := source{location: location, key: key}
+	switch {
+	case isFile && key != "":
+		return s, exit.Errorf(exit.Usage, "--packages-key cannot check the single package %s\n  Pass the directory of its release.", s)
+	case isFile:
+		return sourceOfFile(location)
+	case !s.isURL():
+		return s, nil
 	}
 
 	// A key from the same server would prove nothing.
@@ -116,22 +159,28 @@ type release struct {
 const fetchFunction = `fetch() { curl -fsSL --proto =https --proto-redir =https "$1"; }
 `
 
-// findRelease chooses the host's packages. The host itself downloads from a URL.
+// readSource returns a small file of a release. The host itself downloads from a URL.
+func (m *machine) readSource(ctx context.Context, from source, name string) (string, error) {
+	if from.isURL() {
+		return m.run(ctx, nil, fetchFunction+`fetch "$1"`, from.location+"/"+name)
+	}
+
+	text, err := m.app.ReadInput(filepath.Join(from.location, name))
+	return string(text), err
+}
+
+// findRelease chooses the host's packages.
 func (m *machine) findRelease(ctx context.Context, from source) (*release, error) {
-	var checksums string
+	checksums := from.checksums
 	var err error
 	switch {
 	case from.location == "":
 		return nil, errors.New("no packages to install\n" +
-			"  Pass the directory or URL of a release to --packages. In a source tree, `make packages` builds them in dist.")
+			"  Pass a package, or the directory or URL of a release, to --packages. In a source tree, `make packages` builds them in dist.")
 	case from.isURL() && m.facts["downloader"] == "":
 		return nil, errors.New("the host has no curl to download the packages\n  Install curl, or pass a directory to --packages.")
-	case from.isURL():
-		checksums, err = m.run(ctx, nil, fetchFunction+`fetch "$1"`, from.location+"/"+checksumsName)
-	default:
-		var text []byte
-		text, err = m.app.ReadInput(filepath.Join(from.location, checksumsName))
-		checksums = string(text)
+	case !from.isFile():
+		checksums, err = m.readSource(ctx, from, checksumsName)
 	}
 
 	if err != nil {
@@ -149,7 +198,7 @@ func (m *machine) findRelease(ctx context.Context, from source) (*release, error
 		pattern := `(?m)^[0-9a-f]{64}  (` + name + `_([0-9A-Za-z.+~]+)` + regexp.QuoteMeta(suffix) + `)$`
 		match := regexp.MustCompile(pattern).FindStringSubmatch(checksums)
 		if match == nil {
-			return nil, fmt.Errorf("%s has no package %s_VERSION%.40s", from, name, suffix)
+			return nil, fmt.Errorf("%s has no package %s_VERSION%.40s\n  Pass that package, or a release that has it, to --packages.", from, name, suffix)
 		}
 		r.files = append(r.files, match[1])
 		r.version = match[2]
@@ -223,6 +272,10 @@ func (m *machine) install(ctx context.Context, r *release) error {
 
 // pack writes the release as a tar archive.
 func (m *machine) pack(to io.Writer, r *release) error {
+	if r.source.isFile() {
+		return m.packLone(to, r)
+	}
+
 	names := []string{checksumsName, installerName}
 	// Only `make release` signs. Its install.sh refuses to go on without the signature.
 	if _, err := os.Stat(filepath.Join(r.source.location, signatureName)); !errors.Is(err, os.ErrNotExist) {

@@ -46,20 +46,39 @@ func (c *change) planCell(ctx context.Context, h *plannedHost) error {
 				h.adopted = append(h.adopted, w.Key)
 			}
 		}
-		return c.checkCell(h.status)
+		return cmp.Or(c.checkCell(h.status), c.checkVersion(h.status.Cell.Version))
 	}
 	if h.facts["installed"] != "" || h.architecture() == "" {
 		return nil
 	}
 
-	from, err := c.findSource(c.app, c.target)
+	from, err := c.findSource(ctx, c.app, c.target)
 	if err != nil {
 		return err
 	}
 
 	from.remember(c.target)
 	h.release, err = h.findRelease(ctx, from)
-	return err
+	if err != nil {
+		return err
+	}
+	return c.checkVersion(h.release.version)
+}
+
+// checkVersion refuses a new member whose version no member has, because that host might be unable to run the others' services.
+func (c *change) checkVersion(version string) error {
+	if c.seed == nil || !c.hasMembers() {
+		return nil
+	}
+
+	current := c.seed.status.Cell.Version
+	isShared := slices.ContainsFunc(members(c.seed.status), func(cell api.CellInfo) bool { return cell.Version == version })
+	isFromPackages := versionPattern.MatchString(current)
+	if version == current || isShared || !isFromPackages {
+		return nil
+	}
+	return fmt.Errorf("it would run version %.40s, but the cluster runs %.40s\n"+
+		"  Use the packages of the cluster's version, or first run `colloid cells upgrade` with the others.", version, current)
 }
 
 // checkAdmitter returns an error if the operator could install a host, but not make it a member.

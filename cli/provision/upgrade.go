@@ -41,7 +41,7 @@ Workloads keep running.
 Before and after each host, the command waits until the host is healthy: its daemons answer, it sees all other hosts,
 it has no critical alarm, all replicas are ready, and no volume is degraded or moving. At the first host that is not healthy
 within --timeout, it stops and leaves the others unchanged. Repeat the command to continue, or pass the previous
-packages, --force and --allow-downgrade to go back.`,
+packages, --force and --allow-downgrade to go back. No flag installs a version that cannot guard or read what a host has.`,
 		Example: "  colloid cells upgrade --packages dist",
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return u.run(command.Context(), a) },
@@ -61,7 +61,7 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 		return err
 	}
 
-	from, err := u.findSource(a, target)
+	from, err := u.findSource(ctx, a, target)
 	if err != nil {
 		return err
 	}
@@ -94,6 +94,13 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 		a.Result.Add(client.KindHost, h.destination.String(), "upgraded")
 	}
 
+	_ = a.With(func(s *client.Session) error { // the upgrade has succeeded even if this fails
+		status, err := s.Status()
+		if err == nil {
+			a.NoteOutdatedProcesses(status)
+		}
+		return err
+	})
 	return updateContext(a, target, from.remember)
 }
 
@@ -115,8 +122,9 @@ func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster
 	}
 
 	current := "not running"
-	if session, status, err := h.connect(); err == nil {
-		session.Close()
+	session, status, err := h.connect()
+	if err == nil {
+		defer session.Close()
 		if cluster != "" && status.Cell.Cluster != cluster {
 			return errors.New("the host belongs to another cluster\n  Correct the context with `colloid context set`.")
 		}
@@ -126,20 +134,25 @@ func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster
 
 	if h.status != nil && checkVersions(h.status, h.release.version) == nil {
 		h.app.Data("%s: %s, unchanged", h.destination, current)
-	} else {
-		h.app.Data("%s: %s -> %s", h.destination, current, h.release.version)
+		return nil
 	}
 
+	if err := h.checkRelease(ctx, installed, session); err != nil {
+		return err
+	}
+	h.app.Data("%s: %s -> %s", h.destination, current, h.release.version)
 	return nil
 }
 
 var versionPattern = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+)+)(?:[~-]([a-z][0-9A-Za-z.]*))?`)
 
+const unordered = "0.0.0"
+
 // isOlder reports whether a version precedes another. A pre-release, as in 1.2.0~rc1, precedes its release. A version
-// without a dot, such as devel or the hash of a commit, has no order.
+// without a dot, such as devel, has no order. Neither has 0.0.0, which marks a build without Git's history.
 func isOlder(version, other string) bool {
 	a, b := versionPattern.FindStringSubmatch(version), versionPattern.FindStringSubmatch(other)
-	if a == nil || b == nil {
+	if a == nil || b == nil || a[1] == unordered || b[1] == unordered {
 		return false
 	}
 

@@ -41,7 +41,7 @@ func TestOrderOfVersions(t *testing.T) {
 				t.Errorf("is %s older than %s: %t", version, other, i >= j)
 			}
 		}
-		for _, other := range []string{"devel", "86acc7cb"} {
+		for _, other := range []string{"devel", "86acc7cb", "0.0.0+86acc7cb"} {
 			if isOlder(version, other) || isOlder(other, version) {
 				t.Errorf("%s and %s have an order", other, version)
 			}

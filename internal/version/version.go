@@ -10,6 +10,10 @@ import (
 // Stamped is set by the linker (-X colloid.net/internal/version.Stamped=...); empty in plain builds.
 var Stamped string
 
+// Format is the number of this version's format. It follows the last one in test/compat/released.txt, and packaging/install.sh
+// and packaging/scripts/preinstall repeat it.
+const Format = 3
+
 // String returns the stamped version, else "devel" with the revision the toolchain recorded.
 func String() string {
 	if Stamped != "" {
