@@ -45,6 +45,7 @@ var Synonyms = map[string]string{
 	"pods":       "ps",
 	"registry":   "images login",
 	"remove":     "delete",
+	"rollout":    "releases",
 	"rmi":        "images rm",
 	"history":    "releases",
 	"undo":       "rollback",

@@ -52,7 +52,7 @@ type storage interface {
 	dump(ctx context.Context, snapshotID, file string, to io.Writer) error
 }
 
-// repository runs restic, version 0.11 or later, on the destination of a policy.
+// repository runs restic, version 0.12 or later, on the destination of a policy.
 type repository struct {
 	policy    Policy      // only its destination and its credentials are current
 	directory string      // the unit's state directory
@@ -442,21 +442,11 @@ func (r *repository) forget(ctx context.Context, ids []string) error {
 
 // prune removes data that no snapshot uses. It reports whether it has rewritten packs, so that another run may have more to do.
 func (r *repository) prune(ctx context.Context) (mayHaveMore bool, err error) {
-	const limit = "--max-repack-size" // since restic 0.12
-
-	var help strings.Builder
-	if err := r.runWithin(ctx, shortTimeout, &help, "prune", "--help"); err != nil {
-		return false, err
-	}
-	if !strings.Contains(help.String(), limit) {
-		return false, r.runWithin(ctx, maintenanceTimeout, nil, "prune", "--quiet")
-	}
-
 	before, err := r.listPacks(ctx)
 	if err != nil {
 		return false, err
 	}
-	if err := r.runWithin(ctx, maintenanceTimeout, nil, "prune", "--quiet", limit, repackMax); err != nil {
+	if err := r.runWithin(ctx, maintenanceTimeout, nil, "prune", "--quiet", "--max-repack-size", repackMax); err != nil {
 		return false, err
 	}
 

@@ -13,8 +13,8 @@ import (
 const (
 	// systemdMin is the oldest version that understands the units.
 	systemdMin = 249
-	// kernelMin is the first version with mount_setattr(2), which `colloid doctor` probes for.
-	kernelMin = "5.12"
+	// kernelMin is the oldest version of Linux that Colloid supports.
+	kernelMin = "5.15"
 	// installMiB is the disk space that the package, its temporary copies and a new cell need.
 	installMiB = 500
 )
@@ -84,7 +84,7 @@ func (h *plannedHost) kernelObstacles(ctx context.Context) (found []string) {
 
 	sample := requirements.Sample(output)
 	if isOlder(sample.Release(), kernelMin) {
-		found = append(found, fmt.Sprintf("it runs Linux %.40s, on which containers cannot start\n"+
+		found = append(found, fmt.Sprintf("it runs Linux %.40s, which is too old\n"+
 			"  Upgrade to Linux 5.15 or later.", sample.Release()))
 	}
 

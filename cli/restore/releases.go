@@ -21,7 +21,7 @@ func ReleasesCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:     "releases [PROJECT]",
-		Aliases: []string{"release", "rollout"},
+		Aliases: []string{"release"},
 		Short:   "List what was deployed, by whom, and whether it worked",
 		Long: `Each deploy, rollback or restore that changes a project records a release. The cluster keeps the last eight releases
 and the last good release, with their secrets, files and pushed images. PROJECT can also be a workload that belongs

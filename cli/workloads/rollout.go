@@ -50,8 +50,6 @@ until the rollout fails or all replicas have completed or been ready for min_rea
 
 	format.Register(command, api.WorkloadStatus{})
 	command.Flags().BoolVar(&wait, "wait", false, "wait until the update is complete or has failed")
-	command.Flags().BoolVarP(&wait, "watch", "w", false, "kubectl's name for --wait")
-	command.Flag("watch").Hidden = true
 	command.Flags().Var(timetext.Flag(&timeout, 0), "timeout", "how long --wait waits, or 0 for no limit")
 	return command
 }

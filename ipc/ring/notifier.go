@@ -105,12 +105,5 @@ func writeEventfd(fd int) {
 // drainEventfd resets the counter without blocking, even if the peer changed the file flags.
 func drainEventfd(fd int) {
 	var value [8]byte
-	vector := [][]byte{value[:]}
-	_, err := unix.Preadv2(fd, vector, -1, unix.RWF_NOWAIT)
-	if err == unix.EOPNOTSUPP || err == unix.ENOSYS { // before Linux 5.7
-		poll := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-		if n, err := unix.Poll(poll, 0); n == 1 && err == nil {
-			_, _ = unix.Read(fd, value[:])
-		}
-	}
+	_, _ = unix.Preadv2(fd, [][]byte{value[:]}, -1, unix.RWF_NOWAIT) // the counter may be zero
 }

@@ -182,11 +182,8 @@ func forkSelf(argument string, files []uintptr, attributes *syscall.SysProcAttr,
 
 // closeOnExec marks all descriptors from 3 up as close-on-exec.
 func closeOnExec() {
-	if unix.CloseRange(3, ^uint(0)>>33, unix.CLOSE_RANGE_CLOEXEC) == nil {
-		return
-	}
-	for fd := 3; fd < 4096; fd++ { // before Linux 5.11
-		unix.CloseOnExec(fd)
+	if err := unix.CloseRange(3, ^uint(0)>>33, unix.CLOSE_RANGE_CLOEXEC); err != nil {
+		panic("cannot keep descriptors from workloads, which needs Linux 5.15: " + err.Error())
 	}
 }
 

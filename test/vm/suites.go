@@ -49,7 +49,6 @@ var suites = []suite{
 	{name: "old-balancer", packagePath: "./bpfd/balancer", run: ".", old: true},
 	{name: "old-firewall", packagePath: "./bpfd/firewall", run: ".", leave: "DockersChain|FirewallThatDrops", old: true},
 	{name: "old-cgroup", packagePath: "./runnerd/cgroup", run: "Deadline|RealGroups", old: true},
-	{name: "old-guest", packagePath: "./runnerd/guest", run: ".", leave: "Containers|SurviveTheDaemon", old: true},
 	{name: "old-bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths|VIP", old: true},
 	{name: "old-podnet", packagePath: "./runnerd/podnet", run: "^TestPublishedPort|IPv6Clients|UDPFlow", old: true},
 	{name: "old-blockd", packagePath: "./volumed/blockd", run: "LastInItsMountNamespace", old: true},
