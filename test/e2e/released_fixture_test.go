@@ -131,19 +131,19 @@ func (u *upgraded) awaitWords(project, script, want string) {
 	})
 }
 
-// serverProcesses lists the main process of each container on a host. Its parent is a shim.
-const serverProcesses = `ps -o pid=,comm= --ppid "$(pgrep -d, -x runnerd-shim)" | grep -E 'httpd|nginx'`
+// serverProcesses lists the IDs of the containers' main processes on a host.
+var serverProcesses = strings.Replace(serverPIDs, "httpd", "httpd,nginx", 1)
 
 // withoutRestart fails if an action replaces a container on any host.
 func (u *upgraded) withoutRestart(action func()) {
 	u.t.Helper()
-	before := u.onAll(serverProcesses + " || true")
+	before := u.onAll(serverProcesses)
 	if before == "" {
 		u.t.Fatal("no container runs")
 	}
 
 	action()
-	u.same("the containers' processes", u.onAll(serverProcesses+" || true"), before)
+	u.same("the containers' processes", u.onAll(serverProcesses), before)
 }
 
 // upgradeCommand is the guide's command, with today's CLI.

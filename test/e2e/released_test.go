@@ -228,7 +228,7 @@ func (u *upgraded) deployNewTag() {
 
 // restartAll waits for new processes, so that the following check cannot see the old ones.
 func (u *upgraded) restartAll() {
-	before := strings.Fields(u.asRoot(serverProcesses + " | awk '{ print $1 }'"))
+	before := strings.Fields(u.asRoot(serverProcesses))
 	restarts := map[string]string{"site": "colloid restart", "blog": "colloid restart"}
 	if u.hasShop() {
 		restarts["shop"] = "docker compose restart"
