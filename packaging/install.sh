@@ -13,6 +13,7 @@ release_url=''
 # And its version. An older release has a valid signature too, so without this a mirror could serve one with known flaws.
 release_version=''
 # `colloid cells upgrade` reads the release's format here.
+# shellcheck disable=SC2034
 release_format=3
 
 fail() {

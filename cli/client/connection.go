@@ -209,7 +209,9 @@ func (s *Session) Explain(what string, err error) error {
 		return exit.Errorf(exit.Failed, "%s: not found", what)
 	case errors.As(err, &refused):
 		text := strings.TrimPrefix(refused.Error(), key+": ") // avoid repeating the key
-		if refused.Errno == api.ErrorInvalid { // as for a command that the host does not know
+
+		// A host calls a command invalid if it does not know it.
+		if refused.Errno == api.ErrorInvalid {
 			text += s.versionDetail()
 		}
 		return exit.Errorf(exit.Failed, "%s: %s%s", what, text, hint(refused.Errno, text))
