@@ -156,7 +156,7 @@ func (o *operators) connection(socket net.Conn) {
 	err = o.carryOut(ctx, &request, file, send)
 	o.note(who, &request, err)
 	if err != nil {
-		send(operator.Reply{Error: limitText(err.Error(), operatorErrorMax), Usage: errors.As(err, new(usageError))})
+		send(operator.Reply{Error: limitText(err.Error(), operatorErrorMax), Usage: errors.As(err, new(usageError)), Cause: image.CauseOf(err)})
 		return
 	}
 
@@ -279,8 +279,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 
 		r, err := resolve(ctx, q.Reference)
 		if err == nil {
-			send(operator.Reply{Resolved: &operator.Resolved{Reference: r.Reference, Digest: r.Digest.String(),
-				Architectures: r.Architectures, Loaded: r.Loaded, Volumes: r.Volumes}})
+			send(operator.Reply{Resolved: describeResolved(r)})
 		}
 
 		return err
@@ -304,6 +303,16 @@ func (o *operators) hashFiles(ctx context.Context, q *operator.Request, progress
 		send(operator.Reply{Files: hashes})
 		return err
 	})
+}
+
+func describeResolved(r image.Resolved) *operator.Resolved {
+	described := &operator.Resolved{
+		Reference: r.Reference, Digest: r.Digest.String(), Architectures: r.Architectures, Loaded: r.Loaded, Volumes: r.Volumes,
+	}
+	if r.Failure != nil {
+		described.Failure, described.Cause = limitText(r.Failure.Error(), operatorErrorMax), image.CauseOf(r.Failure)
+	}
+	return described
 }
 
 // check sends the reason why host policy would deny a spec, if it would.

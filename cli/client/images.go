@@ -22,7 +22,7 @@ func AskRunnerd(ctx context.Context, a *App, request operator.Request, file *os.
 	case errors.As(err, &refused) && refused.Usage:
 		return exit.Errorf(exit.Usage, "%s", refused.Text)
 	case errors.As(err, &refused):
-		return exit.Errorf(exit.Failed, "%s", refused.Text)
+		return exit.Errorf(exit.Failed, "%w", refused)
 	case errors.Is(err, os.ErrPermission):
 		return exit.Errorf(exit.Failed, "%w", err)
 	}

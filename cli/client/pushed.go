@@ -1,12 +1,14 @@
 package client
 
 import (
+	"fmt"
 	"net/url"
 	"path"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
@@ -17,10 +19,23 @@ type PushedImage struct {
 	operator.Resolved
 	// Applied lists the keys of the workloads that have had this image. Any other that they have now is newer.
 	Applied []string `json:"applied,omitempty"`
-	// RegistryDigests are the digests under which the name's own repository had this image when it was pushed. Without any, the
-	// name may belong to a stranger in the registry, so a pull must not follow it.
+	// RegistryDigests are the digests under which the name's own repository has had this image. Without any, the name may
+	// belong to a stranger in the registry, so a pull must not follow it.
 	RegistryDigests []string `json:"registry_digests,omitempty"`
+	// UnconfirmedDigests are those that the builder lists, and about which the registry has not answered yet.
+	UnconfirmedDigests []string    `json:"unconfirmed_digests,omitempty"`
+	Origin             OriginState `json:"origin,omitempty"`
 }
+
+// OriginState says how far the digests of a record can be trusted to be complete.
+type OriginState string
+
+// The states of an origin. An earlier version's pull kept a pushed image if the registry failed, and scripts may rely on that.
+const (
+	OriginUnknown  OriginState = ""         // an earlier version has pushed the image, and has left out what it could not confirm
+	OriginRetraced OriginState = "retraced" // likewise, but Docker has supplied the digests since
+	OriginTraced   OriginState = "traced"
+)
 
 // FollowsRegistry reports whether a pull may replace the image with a newer one from the name's registry.
 func (p *PushedImage) FollowsRegistry() bool { return len(p.RegistryDigests) > 0 }
@@ -29,6 +44,20 @@ func (p *PushedImage) FollowsRegistry() bool { return len(p.RegistryDigests) > 0
 func (p *PushedImage) IsSame(inCluster, inRegistry string) bool {
 	isPushedCopy := p != nil && p.Digest == inCluster && slices.Contains(p.RegistryDigests, inRegistry)
 	return isPushedCopy || inCluster == inRegistry
+}
+
+// RecordOfMove returns the record that the account has which has moved a workload from Docker. It is nil unless the workload
+// still has that image.
+func RecordOfMove(spec *workload.Spec) *PushedImage {
+	if !spec.RunsMovedImage() {
+		return nil
+	}
+
+	record := &PushedImage{Resolved: operator.Resolved{Digest: ImageDigest(spec), Loaded: true}, Origin: OriginTraced}
+	if spec.MovedImage.IsPulled() {
+		record.RegistryDigests = []string{fmt.Sprintf("sha256:%x", spec.MovedImage.RegistryDigest)}
+	}
+	return record
 }
 
 // PushedImages is the directory with the records of one cluster. It is empty if there is no place for them.
@@ -77,6 +106,11 @@ func ShortImageName(name string) string {
 // file returns the same path for all spellings of a name.
 func (p PushedImages) file(name string) Record[PushedImage] {
 	return recordIn[PushedImage](p, WithTag(ShortImageName(name)))
+}
+
+// PulledImage returns the record of `colloid images pull`, after which a name means its registry's image until the next push.
+func (a *App) PulledImage(name string) Record[operator.Image] {
+	return recordIn[operator.Image](a.PushedImages(), "pulled "+WithTag(ShortImageName(name)))
 }
 
 // Find returns the record of a name, or nil.

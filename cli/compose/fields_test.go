@@ -121,7 +121,7 @@ func convertChanged(original *Project, change func(model reflect.Value)) convers
 	builds, _ := p.Builds("")
 	slices.Sort(p.problems)
 
-	return conversion{fmt.Sprint(text, builds, p.AlwaysPulls("shop-web")), fmt.Sprint(p.problems, p.Warnings, p.Notes)}
+	return conversion{fmt.Sprint(text, builds, p.AlwaysPulls("shop-web"), p.NeverPulls("shop-web")), fmt.Sprint(p.problems, p.Warnings, p.Notes)}
 }
 
 // field is one place in a project that a file can set.

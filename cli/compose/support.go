@@ -39,7 +39,7 @@ var serviceSupport = support{
 		deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids
 		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor deploy.update_config.order
 		deploy.update_config.failure_action=rollback deploy.update_config.failure_action=pause
-		depends_on.condition depends_on.required pull_policy=always pull_policy=missing pull_policy=if_not_present
+		depends_on.condition depends_on.required pull_policy=always pull_policy=never pull_policy=missing pull_policy=if_not_present
 		network_mode=host network_mode=none dns dns_search extra_hosts ipc=private cgroup=private runtime=runc
 		network_mode=bridge network_mode=default dns_opt domainname group_add volumes.volume.nocopy mem_reservation
 		deploy.resources.reservations.cpus deploy.resources.reservations.memory healthcheck.test healthcheck.interval

@@ -38,8 +38,8 @@ func imageOutdated(a *client.App) *cobra.Command {
 nothing, and Docker Hub does not count its requests as pulls. To update a project, run "colloid up -d --pull always" beside its file.
 If the file pins a digest, change that digest instead.
 
-It does not look for other tags, such as 1.28 for 1.27. It skips pushed and loaded images, unless this machine
-has pushed them and they came from the registry.
+It does not look for other tags, such as 1.28 for 1.27. It skips pushed and loaded images, unless they came from the
+registry, and a move or this machine has pushed them.
 The exit status is 1 if any tag could not be checked.`,
 		Example: "  colloid images outdated",
 		Args:    cobra.NoArgs,
@@ -89,6 +89,10 @@ func checkTags(ctx context.Context, s *client.Session) (*tagReport, error) {
 
 			isPushed := slices.ContainsFunc(status.Images, func(i api.PushedImage) bool { return i.Digest == client.ImageDigest(spec) })
 			record := s.App.PushedImages().Find(spec.Image)
+			if record == nil {
+				record = client.RecordOfMove(spec)
+			}
+
 			follows := !isPushed || (record != nil && record.FollowsRegistry())
 			if HasRegistry(spec) && follows {
 				report.check(ctx, tags, client.NameOf(stored.Key), spec, record)

@@ -3,13 +3,12 @@ package images
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"math"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -77,6 +76,25 @@ other pushed image stays until you push another, or run "colloid images pull".`,
 	return command
 }
 
+// A Store has images on this machine. Its methods are those of [builder.Builder].
+type Store interface {
+	fmt.Stringer
+	Save(ctx context.Context, image string, to io.Writer) error
+	Digests(ctx context.Context, image string) ([]string, error)
+}
+
+// Export says which image of a store is pushed, and how.
+type Export struct {
+	LocalName string // a name or an ID in the store
+	Name      string // in the cluster
+
+	// AsksRegistry lets the name's registry confirm the digests that the store cannot vouch for.
+	AsksRegistry bool
+	// IsPinned is set for an image that a file names by its digest. The name alone then keeps its meaning on this machine.
+	IsPinned bool
+	isBuilt  bool // just now, so it has no origin
+}
+
 // Push sends an image from the first builder that has it as localName to the selected cell, where it gets name. If the image came
 // from the repository of that name, later pulls follow the registry.
 func Push(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name string) (*operator.Resolved, error) {
@@ -84,90 +102,52 @@ func Push(ctx context.Context, a *client.App, candidates []builder.Builder, loca
 	for _, b := range candidates {
 		stores = append(stores, b)
 	}
-	return push(ctx, a, stores, localName, name, findInRegistry)
+	return resolvedOf(push(ctx, a, stores, Export{LocalName: localName, Name: name, AsksRegistry: true}))
 }
 
-// A Store has images on this machine. Its methods are those of [builder.Builder], and messages print it as a string.
-type Store interface {
-	Save(ctx context.Context, image, path string) error
-	Digests(ctx context.Context, image string) ([]string, error)
-}
-
-// PushFrom is like Push for one store. localName may be the ID of an image.
-func PushFrom(ctx context.Context, a *client.App, store Store, localName, name string) (*operator.Resolved, error) {
-	return push(ctx, a, []Store{store}, localName, name, findInRegistry)
+// PushFrom is like Push for one store.
+func PushFrom(ctx context.Context, a *client.App, store Store, e Export) (*client.PushedImage, error) {
+	return push(ctx, a, []Store{store}, e)
 }
 
 // PushBuilt is like Push for an image that has just been built, and asks no registry.
 func PushBuilt(ctx context.Context, a *client.App, b builder.Builder, localName, name string) (*operator.Resolved, error) {
-	return push(ctx, a, []Store{b}, localName, name, nil)
+	return resolvedOf(push(ctx, a, []Store{b}, Export{LocalName: localName, Name: name, isBuilt: true}))
 }
 
-// A digestFinder returns the value of PushedImage.RegistryDigests.
-type digestFinder func(ctx context.Context, a *client.App, b Store, localName, name string) []string
-
-// registryTimeout bounds the search for a pushed image in its registry, because a push also has to work offline.
-const registryTimeout = 30 * time.Second
-
-// findInRegistry returns those of the builder's digests for an image that the repository of name confirms.
-func findInRegistry(ctx context.Context, a *client.App, b Store, localName, name string) (digests []string) {
-	if strings.HasPrefix(name, "localhost/") {
-		return nil
+func resolvedOf(record *client.PushedImage, err error) (*operator.Resolved, error) {
+	if err != nil {
+		return nil, err
 	}
-
-	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
-	defer cancel()
-
-	// After any failure, each pull warns that it keeps the image.
-	references, _ := b.Digests(ctx, client.WithTag(localName))
-	repository := repositoryOf(name)
-	for _, reference := range references {
-		origin, digest, _ := strings.Cut(reference, "@")
-		if client.ShortImageName(repositoryOf(origin)) != client.ShortImageName(repository) {
-			continue
-		}
-
-		err := a.With(func(s *client.Session) error {
-			_, err := NewTagResolver(s).Current(ctx, repository+"@"+digest)
-			return err
-		})
-		if err == nil {
-			digests = append(digests, digest)
-		}
-	}
-
-	return digests
+	return &record.Resolved, nil
 }
 
-// repositoryOf removes the tag from an image's name.
-func repositoryOf(name string) string {
-	tagged := client.WithTag(name)
-	return tagged[:strings.LastIndexByte(tagged, ':')]
-}
-
-func push(ctx context.Context, a *client.App, candidates []Store, localName, name string, find digestFinder) (*operator.Resolved, error) {
+func push(ctx context.Context, a *client.App, candidates []Store, e Export) (*client.PushedImage, error) {
+	name := e.Name
 	if strings.Contains(name, "@") {
 		return nil, exit.Errorf(exit.Usage, "%s: name the image by a tag, because its digest in the cluster will differ", name)
 	}
 
-	directory, err := os.MkdirTemp("", "colloid-push-")
-	if err != nil {
-		return nil, exit.Errorf(exit.Failed, "%w\n  Set TMPDIR to a writable directory.", err)
-	}
-	defer os.RemoveAll(directory)
-	// The directory is large, so an interrupt must wait for its removal.
-	defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
-
-	source, saved, err := saveImage(ctx, a, candidates, localName, name, filepath.Join(directory, "image.tar"))
+	source, saved, remove, err := saveImage(ctx, a, candidates, e)
 	if err != nil {
 		return nil, err
 	}
-	defer saved.Close()
+	defer remove()
 
 	image, err := builder.ReadArchive(io.NewSectionReader(saved, 0, math.MaxInt64))
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "read %s: %w", name, err)
 	}
+
+	record := &client.PushedImage{Origin: client.OriginTraced}
+	if !e.isBuilt {
+		references, err := source.Digests(ctx, client.WithTag(e.LocalName))
+		if err != nil {
+			return nil, exit.Errorf(exit.Failed, "ask for the origin of %s: %w", name, err)
+		}
+		trace(record, source, references, image.Contents, name)
+	}
+
 	if err := sendImage(ctx, a, name, image); err != nil {
 		return nil, err
 	}
@@ -185,18 +165,25 @@ func push(ctx context.Context, a *client.App, candidates []Store, localName, nam
 	pushed.Architectures = []string{architecture}
 	pushed.Volumes = volumes
 
-	record := &client.PushedImage{Resolved: *pushed}
-	if find != nil {
-		record.RegistryDigests = find(ctx, a, source, localName, name)
+	record.Resolved = *pushed
+	if e.IsPinned {
+		return record, nil
+	}
+
+	if e.AsksRegistry && len(record.UnconfirmedDigests) > 0 {
+		_ = a.With(func(s *client.Session) error { // otherwise the first pull asks
+			NewTagResolver(s).Confirm(ctx, name, record)
+			return nil
+		})
 	}
 
 	recordPushed(a, name, record)
-	return pushed, nil
+	return record, nil
 }
 
 // resolvePushed returns the cell's description of the image that this machine has just loaded under a name.
 func resolvePushed(ctx context.Context, a *client.App, name, digest string) (*operator.Resolved, error) {
-	loaded, err := resolveLoaded(ctx, a, name, digest)
+	loaded, err := ResolveLoaded(ctx, a, name, digest)
 	if err != nil {
 		return nil, err
 	}
@@ -209,29 +196,30 @@ func resolvePushed(ctx context.Context, a *client.App, name, digest string) (*op
 
 // recordPushed remembers the image that this machine has loaded under a name.
 func recordPushed(a *client.App, name string, record *client.PushedImage) {
+	a.PulledImage(name).Forget()
 	if err := a.PushedImages().Save(name, record); err != nil {
 		a.Talk("warning: this machine cannot remember %s, so name it with its digest: %v", name, err)
 	}
 }
 
-func saveImage(ctx context.Context, a *client.App, candidates []Store, localName, name, path string) (Store, *os.File, error) {
+// saveImage returns the first store that has an image, the archive, and a function that removes the archive.
+func saveImage(ctx context.Context, a *client.App, candidates []Store, e Export) (Store, *os.File, func(), error) {
 	var failures []string
 	for _, b := range candidates {
-		_ = os.Remove(path)                                 // a failed attempt may have left a part
-		err := b.Save(ctx, client.WithTag(localName), path) // without a tag, Docker saves the whole repository
-		if ctx.Err() != nil {
-			return nil, nil, ctx.Err()
-		}
+		// Without a tag, Docker saves the whole repository.
+		file, remove, err := spool(a, func(to io.Writer) error { return b.Save(ctx, client.WithTag(e.LocalName), to) })
 		if err == nil {
-			a.Talk("%s: read from %s", name, b)
-			file, err := os.Open(path)
-			return b, file, err
+			a.Talk("%s: read from %s", e.Name, b)
+			return b, file, remove, nil
+		}
+		if ctx.Err() != nil {
+			return nil, nil, nil, ctx.Err()
 		}
 
 		failures = append(failures, err.Error())
 	}
 
-	return nil, nil, &exit.Error{Code: exit.Failed, Lines: failures}
+	return nil, nil, nil, &exit.Error{Code: exit.Failed, Lines: failures}
 }
 
 // sendImage loads an image on the selected cell, without the layers that the cell has.
@@ -254,7 +242,7 @@ func sendImage(ctx context.Context, a *client.App, name string, image *builder.I
 	}
 
 	a.Talk("%s: sending %d of %s, %s", name, len(missing), output.Counted(len(image.Layers), "layer"), mebibytes(size))
-	layout, remove, err := spool(func(to io.Writer) error { return image.WriteLayout(to, name, missing) })
+	layout, remove, err := spool(a, func(to io.Writer) error { return image.WriteLayout(to, name, missing) })
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/images/registry"
 	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
 
@@ -29,6 +30,11 @@ type TagResolver struct {
 // NewTagResolver returns a resolver that asks the hosts of a session.
 func NewTagResolver(s *client.Session) *TagResolver {
 	return &TagResolver{app: s.App, session: s, known: map[string]*operator.Resolved{}, digests: map[string]answer{}}
+}
+
+// NotePull tells the cluster whether a pull has had to keep the image of a workload, which raises or clears an alarm.
+func (t *TagResolver) NotePull(key string, outcome api.PullOutcome) {
+	_, _ = t.session.Do(api.CodeNotePull, append([]byte{byte(outcome)}, key...)) // the command has also said so
 }
 
 // IsStrict reports whether one host's word is not enough, because the digest gets a signature and another host answers.
@@ -96,8 +102,8 @@ func (t *TagResolver) Resolve(ctx context.Context, reference string) (_ *operato
 			"  If the service has a build section, add --build. Otherwise, send the image with `colloid images push`.", reference, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot resolve image %s: %w\n"+
-			"  To skip this lookup, specify its digest: image %[1]s@sha256:DIGEST", reference, err)
+		skip := "\n  To skip this lookup, specify its digest: image " + reference + "@sha256:DIGEST"
+		return nil, fmt.Errorf("cannot resolve image %s: %w%s", reference, err, cmp.Or(RemedyFor(reference, operator.CauseOf(err)), skip))
 	}
 
 	return t.known[reference], nil

@@ -35,7 +35,7 @@ func (f *buildFlags) buildNeeded(ctx context.Context, a *client.App, p *placedPr
 		if f.never || d.isPinnedAnew || !p.BuildsImage(client.NameOf(key)) {
 			return true
 		}
-		return !f.always && (d.hasImageLineOf(p.stored[key]) || imageExists(ctx, a, d.Spec.Image))
+		return !f.always && (d.hasImageLineOf(p.stored[key]) || d.imageExists(ctx, a))
 	})
 	if len(needed) == 0 {
 		return nil
@@ -43,10 +43,14 @@ func (f *buildFlags) buildNeeded(ctx context.Context, a *client.App, p *placedPr
 	return f.buildImages(ctx, a, p.Project, needed, all)
 }
 
-// imageExists reports whether this machine has pushed an image, or a registry has it.
-func imageExists(ctx context.Context, a *client.App, image string) bool {
+// imageExists reports whether this machine has pushed the workload's image, or a registry that may be asked has it.
+func (d *draft) imageExists(ctx context.Context, a *client.App) bool {
+	image := d.Spec.Image
 	if a.PushedImages().Find(image) != nil {
 		return true
+	}
+	if d.isLocal {
+		return a.PulledImage(image).Load() != nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)

@@ -139,6 +139,11 @@ type draft struct {
 	vouched      []string           // see signedImages
 	project      *placedProject     // nil unless it is a Compose service
 	unmounted    []string           // the VOLUMEs of its image at which it mounts nothing
+
+	isLocal       bool                // its file forbids asking a registry
+	isBuilt       bool                // its project builds the image
+	pushed        *client.PushedImage // see findPushed
+	missesUpdates bool                // a pull could not ask the registry
 }
 
 // addNote adds a note about a choice that this command has made.
@@ -161,6 +166,7 @@ func (f fileFlags) complete(ctx context.Context, s *client.Session, all []draft)
 	}
 
 	tags := images.NewTagResolver(s)
+	keepMovedCopies(stored, all)
 	inspectPinnedImages(tags, stored, all)
 	if err := resolveImages(s.App, tags, stored, all); err != nil {
 		return goal, nil, err

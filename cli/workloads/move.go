@@ -92,14 +92,14 @@ func (f *upFlags) runMove(ctx context.Context, a *client.App, m *move.Move, proj
 		return exit.Rejected("Docker has the project " + project.Spelling + ", and a move takes neither --no-start nor --import-from")
 	}
 
+	if f.build.always || f.files.pull {
+		return m.WithRefusals(exit.Rejected("a move keeps the images that Docker runs, so it takes neither --build nor --pull always\n" +
+			"  Move the project without that flag, and then repeat this command."))
+	}
+
 	for i := range all {
 		d := &all[i]
-		wantsOther := f.files.pull
-		if project.BuildsImage(d.Name()) {
-			wantsOther = f.build.always
-		}
-
-		if image := m.Image(d.Key); image != nil && !wantsOther {
+		if image := m.Image(d.Key); image != nil {
 			at := len(d.Notes)
 			if err := d.pin(image); err != nil {
 				return exit.Rejected(d.Name() + ": " + err.Error())
@@ -107,10 +107,6 @@ func (f *upFlags) runMove(ctx context.Context, a *client.App, m *move.Move, proj
 			d.Notes = slices.Delete(d.Notes, at, at+1) // the plan of the move names the image
 		}
 		d.Sources = nil // the move reads them as root, once Docker has stopped
-	}
-
-	if err := f.build.buildNeeded(ctx, a, project, all); err != nil {
-		return m.WithRefusals(err)
 	}
 
 	return a.With(func(s *client.Session) error {

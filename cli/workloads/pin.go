@@ -15,7 +15,6 @@ import (
 	"colloid.net/cli/images"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
-	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/operator"
 )
@@ -46,7 +45,14 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored *client.Regis
 		}
 
 		previous, isUnsigned := d.previous(stored)
-		if !isUnsigned && d.isUpToDate(ctx, a, previous, tags) {
+		signed := previous
+		if isUnsigned {
+			signed = nil
+		}
+
+		asksRegistry := d.wantsRegistry() && d.hasImageLineOf(previous)
+		d.pushed = d.findPushed(ctx, a, signed, tags)
+		if asksRegistry && !isUnsigned && d.isUpToDate(ctx, previous, tags) {
 			d.nextImage(a).Forget()
 			d.pull = false
 			d.addNote("%s: %s is still %s", d.Name(), d.Spec.Image, client.ImageDigest(previous))
@@ -54,6 +60,9 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored *client.Regis
 
 		d.vouched = d.signedImages(stored)
 		err := d.chooseImage(ctx, a, previous, tags)
+		if asksRegistry {
+			d.notePull(tags)
+		}
 		if err == nil && isUnsigned && !d.isPinnedAnew {
 			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s\n"+
 				"  Apply with --pull or --build, or write that digest in the file if you trust it.", client.ImageDigest(d.Spec))
@@ -101,27 +110,13 @@ func (d *draft) signedImages(registers *client.Registers) (digests []string) {
 
 // isUpToDate reports whether a requested pull would change nothing, because the tag still names the stored revision's image.
 // Unlike a pull, this check does not count against the registry's rate limit.
-func (d *draft) isUpToDate(ctx context.Context, a *client.App, previous *workload.Spec, tags *images.TagResolver) bool {
-	if !d.pull || !d.hasImageLineOf(previous) || !images.HasRegistry(d.Spec) {
-		return false
-	}
-
-	record := a.PushedImages().Find(d.Spec.Image)
-	if record != nil && !d.pullsPast(record, previous) {
+func (d *draft) isUpToDate(ctx context.Context, previous *workload.Spec, tags *images.TagResolver) bool {
+	if d.pushed != nil && !d.pullsPast(d.pushed, previous) {
 		return false
 	}
 
 	current, err := tags.Current(ctx, d.Spec.Image) // chooseImage reports an error
-	return err == nil && !current.Loaded && record.IsSame(client.ImageDigest(previous), current.Digest)
-}
-
-// pullsPast reports whether the workload asks the registry for a name that this machine has pushed. A push that awaits its
-// deployment comes first, because the operator has chosen that image, and a move from Docker must not upgrade a database.
-func (d *draft) pullsPast(record *client.PushedImage, previous *workload.Spec) bool {
-	if !d.pull || !record.FollowsRegistry() || !d.hasImageLineOf(previous) {
-		return false
-	}
-	return record.Digest == client.ImageDigest(previous) || slices.Contains(record.Applied, cmp.Or(d.basis, d.Key))
+	return err == nil && !current.Loaded && d.pushed.IsSame(client.ImageDigest(previous), current.Digest)
 }
 
 // chooseImage pins the workload. previous is its stored revision, or nil.
@@ -137,7 +132,7 @@ func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *worklo
 	}
 
 	// This machine's own record of a push is the only source that needs no host's word.
-	if record := a.PushedImages().Find(image); record != nil && !d.pullsPast(record, previous) {
+	if record := d.pushed; record != nil && !d.pullsPast(record, previous) {
 		if !isSameLine {
 			return d.pin(&record.Resolved)
 		}
@@ -145,25 +140,28 @@ func (d *draft) chooseImage(ctx context.Context, a *client.App, previous *worklo
 	}
 
 	hasRegistry := !strings.HasPrefix(image, "localhost/")
-	if isSameLine && !d.pull {
+	if isSameLine && (!d.pull || d.isLocal) {
 		return d.keepImage(previous)
 	}
 
-	if d.neverPulls && hasRegistry {
+	if d.neverPulls && hasRegistry && !d.isLocal {
 		return fmt.Errorf("%s has not been pulled, and --pull never forbids that\n  First run `colloid pull`.", image)
 	}
 
 	var resolved *operator.Resolved
-	if hasRegistry || !isSameLine {
+	if d.isLocal && hasRegistry {
+		resolved, err = d.resolveLocal(ctx, a, tags)
+	} else if hasRegistry || !isSameLine {
 		resolved, err = tags.Resolve(ctx, image)
-		if err != nil {
-			return err
-		}
 	}
 
 	switch {
 	case resolved != nil && hasRegistry && !resolved.Loaded:
 		return d.pin(resolved)
+	case isSameLine && images.HasRegistry(d.Spec):
+		return d.chooseUnanswered(previous, resolved, err)
+	case err != nil:
+		return err
 	case isSameLine:
 		d.addNote("warning: %s keeps its image: no registry has supplied %s, and this machine has pushed no newer one", name, image)
 		return d.keepImage(previous)
@@ -196,31 +194,6 @@ func digestOrNone(spec *workload.Spec) string {
 		return ""
 	}
 	return client.ImageDigest(spec)
-}
-
-// choosePushed decides between the stored image and the one that this machine has pushed under the same name.
-func (d *draft) choosePushed(record *client.PushedImage, previous *workload.Spec) error {
-	name := d.Name()
-	isNewer := !slices.Contains(record.Applied, cmp.Or(d.basis, d.Key))
-	switch {
-	case record.Digest == client.ImageDigest(previous):
-		d.isPinnedAnew = true
-		if d.pull && images.HasRegistry(d.Spec) {
-			d.addNote("warning: %s keeps the %s that you pushed, because that image was not found in the name's registry\n"+
-				"  To follow the registry instead, run `%s`, and pull again.",
-				name, d.Spec.Image, cmdline.Format("colloid images pull %s", d.Spec.Image))
-		}
-	case isNewer && d.pull:
-		return d.pin(&record.Resolved)
-	case isNewer:
-		d.addNote("%s keeps its image\n  To deploy the %s that you have pushed, use --pull.", name, d.Spec.Image)
-	case d.pull:
-		d.addNote("warning: %s keeps its image, which has replaced the %s that you pushed\n"+
-			"  To deploy your image, push it again. To follow the registry, run `%s`, and pull again.",
-			name, d.Spec.Image, cmdline.Format("colloid images pull %s", d.Spec.Image))
-	}
-
-	return d.keepImage(previous)
 }
 
 // hasImageLineOf reports whether the workload names the same image as its stored revision, which may be nil.

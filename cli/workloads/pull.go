@@ -97,10 +97,11 @@ func PullCommand(a *client.App) *cobra.Command {
 			}
 
 			all = slices.DeleteFunc(all, func(d draft) bool {
-				return p.BuildsImage(d.Name()) && (ignoreBuildable || !images.HasRegistry(d.Spec))
+				isOnlyBuilt := d.isBuilt && (ignoreBuildable || !images.HasRegistry(d.Spec))
+				return d.isLocal || isOnlyBuilt
 			})
 			return a.With(func(s *client.Session) error {
-				found, err := pullImages(s, all, func(d draft) bool { return ignoreFailures || p.BuildsImage(d.Name()) })
+				found, err := pullImages(s, all, func(d draft) bool { return ignoreFailures || d.isBuilt })
 				if err != nil {
 					return err
 				}

@@ -303,6 +303,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")
 		s.ProjectSpelling = "shop_"
 		s.Accepted = []string{"no-updates"}
+		s.MovedImage.Digest[0] = 1
 		s.Recreation, s.FilesOf = 1, "stateful.db"
 		s.TimeZone, s.TimeoutSeconds = "UTC", 1
 		s.Replication = ReplicationSync

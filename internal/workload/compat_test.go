@@ -98,7 +98,7 @@ func recordSpecs(t *testing.T, path string) {
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedReplicas: 2}, Generation: 4}}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedEveryCell: true, Down: true}}}).Text = ""
 	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1,
-		State:     State{Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{3}}},
+		State:     State{Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{3}}, MovedImage: MovedImage{Digest: [32]byte{6}}},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("stateful.synchronous", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}}).Text = ""

@@ -171,6 +171,8 @@ func (s *Spec) decodeExtension(kind byte, r *reader) {
 		s.Priority = int8(r.byte())
 	case tlvAccepted:
 		s.Accepted = strings.Fields(r.remainder())
+	case tlvMovedImage:
+		s.MovedImage.decode(r)
 	case tlvCPU:
 		s.CPUMillicores = r.uint32()
 	case tlvCommand:

@@ -159,6 +159,7 @@ func (w *tlvWriter) informative(s *Spec) {
 	w.putIf(s.PidsMax != 0 || s.DiskMiB != 0, tlvLimits, u32(u32(nil, s.PidsMax), s.DiskMiB)...)
 	w.putIf(s.Priority != 0, tlvPriority, byte(s.Priority))
 	w.putIf(len(s.Accepted) > 0, tlvAccepted, []byte(strings.Join(s.Accepted, " "))...)
+	s.MovedImage.encode(w)
 }
 
 // critical writes the records that a reader must understand to run the workload correctly.

@@ -257,7 +257,7 @@ func fullService() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1,
 		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"},
-		State:      State{Incarnation: 1, Recreation: 1, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{0, 7}}},
+		State:      State{Incarnation: 1, Recreation: 1, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{0, 7}}, MovedImage: MovedImage{[32]byte{1}, [32]byte{2}}},
 		HostMounts: []HostMount{{Path: "/etc/localtime", Target: "/t", ReadOnly: true}},
 		Container: Container{
 			Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}, UnsetVariables: []string{"A"}, Dropped: []string{"BPF"},

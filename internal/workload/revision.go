@@ -10,7 +10,7 @@ func RolledBack(old, current *Spec) *Spec {
 		spec = spec.withKind(current.IsSync())
 	}
 
-	spec.State = current.State
+	spec.takeState(current)
 	spec.Replicas = current.Replicas
 	spec.EveryCell = current.EveryCell
 	return spec

@@ -13,6 +13,8 @@ type State struct {
 	// would start the service without that data, so hosts refuse a spec that clears it.
 	HasImplicitVolumes bool
 	Stop
+	// MovedImage lasts for as long as the definition names the same image.
+	MovedImage MovedImage
 
 	// RestoreID identifies the last restore of the project, or is 0. A later one has a higher ID, and ends all revisions with
 	// a lower one for good.
@@ -45,11 +47,21 @@ type Stop struct {
 // stopped. Any other says itself how many replicas run, or would run after a start.
 func (s *Spec) Inherit(old *Spec) {
 	own := s.Stop
-	s.State = old.State
+	s.takeState(old)
 
 	if s.Replicas > 0 || own.StoppedReplicas > 0 {
 		own.LastCells = old.LastCells
 		s.Stop = own
+	}
+}
+
+// takeState copies the state of another revision. MovedImage stays if this revision has its own, or names another image.
+func (s *Spec) takeState(other *Spec) {
+	own := s.MovedImage
+	s.State = other.State
+
+	if own != (MovedImage{}) || s.Image != other.Image {
+		s.MovedImage = own
 	}
 }
 

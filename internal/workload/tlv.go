@@ -20,6 +20,7 @@ const (
 	tlvLimits            = 14 // pids 4, disk MiB 4
 	tlvPriority          = 15 // i8
 	tlvAccepted          = 16 // names, with a space between them
+	tlvMovedImage        = 18 // two SHA-256: in the cluster, and in the registry
 
 	tlvCritical = 0x80
 
@@ -36,7 +37,7 @@ const (
 // tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	between := func(first, last byte) bool { return first <= kind && kind <= last }
-	return codecOf(kind) != nil || between(tlvReplicationFactor, tlvAccepted) || between(tlvCommand, tlvAlias)
+	return codecOf(kind) != nil || kind == tlvMovedImage || between(tlvReplicationFactor, tlvAccepted) || between(tlvCommand, tlvAlias)
 }
 
 // tlvRepeats reports whether a known type may occur more than once.

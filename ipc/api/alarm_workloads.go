@@ -10,6 +10,10 @@ var (
 		"An image that you have pushed is stored on too few running hosts.",
 		"Free some disk space on the other hosts. If no running host has the image, push the image again.")
 
+	AlarmImageNoUpdates = defineAlarm("image-no-updates",
+		"A pull has kept a service's image, because it could not ask that image's registry.",
+		"Log in with `colloid images login`, or fix the cause that `colloid pull` prints. The next pull that works clears the alarm.")
+
 	AlarmJobMissed = defineAlarm("job-missed",
 		"A scheduled job has missed a run.",
 		"List the job's runs with `colloid explain`. To stop runs that hang, give the job a `timeout`.")

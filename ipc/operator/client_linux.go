@@ -55,7 +55,7 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 		case err != nil:
 			return fmt.Errorf("read reply from runnerd: %w", err)
 		case reply.Error != "":
-			return &RefusedError{reply.Error, reply.Usage}
+			return &RefusedError{reply.Error, reply.Usage, reply.Cause}
 		case reply.Done:
 			return nil
 		}

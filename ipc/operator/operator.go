@@ -57,6 +57,7 @@ type Reply struct {
 	Done     bool      `json:"done,omitempty"`
 	Error    string    `json:"error,omitempty"`
 	Usage    bool      `json:"usage,omitempty"` // the request is invalid, so retrying will not help
+	Cause    Cause     `json:"cause,omitempty"` // of Error
 	Progress *Progress `json:"progress,omitempty"`
 	Image    *Image    `json:"image,omitempty"`
 	Resolved *Resolved `json:"resolved,omitempty"`
@@ -68,6 +69,27 @@ type Reply struct {
 	Files map[string]string `json:"files,omitempty"`
 	// Paths has the problems of the host paths that the spec mounts, by path.
 	Paths map[string]PathProblem `json:"paths,omitempty"`
+}
+
+// Cause says why a registry has not supplied an image.
+type Cause string
+
+// The causes. Only CauseUnknown may end without a change to the host or the registry.
+const (
+	CauseUnknown     Cause = ""            // such as an outage
+	CauseAbsent      Cause = "absent"      // the registry has answered that it lacks the image
+	CauseLogin       Cause = "login"       // the host has no credentials that the registry accepts
+	CauseRefused     Cause = "refused"     // by host policy or the registry, and the error has the remedy
+	CauseCertificate Cause = "certificate" // the host does not trust the registry's certificate
+	CausePlainHTTP   Cause = "plain-http"  // the registry has no TLS
+)
+
+// CauseOf returns the cause in an error of runnerd.
+func CauseOf(err error) Cause {
+	if refused, ok := errors.AsType[*RefusedError](err); ok {
+		return refused.Cause
+	}
+	return CauseUnknown
 }
 
 // PathProblem is something that the operator should know about a path of a host.
@@ -112,12 +134,16 @@ type Resolved struct {
 	Architectures []string `json:"architectures,omitempty"`
 	Volumes       []string `json:"volumes,omitempty"`
 	Loaded        bool     `json:"loaded,omitempty"`
+	// Failure and Cause say why the registry has not supplied the tag, if a loaded image has taken its place.
+	Failure string `json:"failure,omitempty"`
+	Cause   Cause  `json:"cause,omitempty"`
 }
 
 // RefusedError is an error from runnerd. Its text is a complete message for the operator.
 type RefusedError struct {
 	Text  string
-	Usage bool // as in Reply
+	Usage bool  // as in Reply
+	Cause Cause // likewise
 }
 
 func (e *RefusedError) Error() string { return e.Text }

@@ -34,6 +34,7 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 		history.Alarms(w, add)
 	}
 	summary.ExposedPorts(w.Key, view.spec, add)
+	keptImageAlarm(view, add)
 
 	for _, kind := range workloadKinds {
 		if other := kind + name; other > w.Key && r.views.workloads[other] != nil { // each pair once

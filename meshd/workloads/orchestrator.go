@@ -168,6 +168,7 @@ func (o *Orchestrator) Registration() controller.Registration {
 			api.CodeEnvironment:   o.secrets.environmentCommand,
 			api.CodeDigestKey:     o.secrets.digestKeyCommand,
 			api.CodeAttendRestore: o.attendCommand,
+			api.CodeNotePull:      o.notePullCommand,
 			api.CodeRebalance:     o.rebalancer.rebalanceCommand,
 			api.CodeExplain:       func(key []byte, reply func(controller.Response)) { reply(o.reporter.explainReply(string(key))) },
 		},

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 	"colloid.net/runnerd/image/registry"
 	"colloid.net/runnerd/image/store"
@@ -213,13 +214,27 @@ func (c *Client) converse(ctx context.Context, conn *packet.Conn, g granter, w *
 				return m, store.NoSpace(m.Error)
 			}
 			if m.Refused {
-				return m, &Refusal{m.Error}
+				return m, fetchError{&Refusal{m.Error}, m.Cause}
 			}
-			return m, errors.New(m.Error)
+			return m, fetchError{errors.New(m.Error), m.Cause}
 		default:
 			return m, fmt.Errorf("unexpected message of kind %.20q from the image fetcher", m.Kind)
 		}
 	}
+}
+
+// fetchError is the failure that a fetcher has reported.
+type fetchError struct {
+	error
+	cause operator.Cause
+}
+
+func (e fetchError) Unwrap() error { return e.error }
+
+// CauseOf returns why a registry has not supplied an image.
+func CauseOf(err error) operator.Cause {
+	failure, _ := errors.AsType[fetchError](err)
+	return failure.cause
 }
 
 // watcher kills a fetcher that writes more than it declared, which suggests that it is compromised, or that is slow

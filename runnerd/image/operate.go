@@ -19,6 +19,7 @@ type Resolved struct {
 	Architectures []string // supported architectures
 	Volumes       []string // paths of VOLUME instructions
 	Loaded        bool     // it is an image that an operator loaded here
+	Failure       error    // why the registry has not supplied the tag of such an image, or nil
 }
 
 // localHost is the registry name of images that an operator loads on each machine.
@@ -56,6 +57,7 @@ func (c *Client) resolve(ctx context.Context, reference string, job registry.Job
 	job.Kind, job.Reference, job.Architecture = registry.JobResolve, full, architecture
 	outcome, err := c.fetch(&job, noBlobs{}, &pull{turn: ctx})
 	if err != nil {
+		r.Failure = err
 		return c.resolveLoaded(ctx, r, err)
 	}
 

@@ -115,7 +115,7 @@ var unfuzzed = map[string]string{
 	"cli/client Session.LocalCell":             "passes its input to encoding/json",
 	"cli/docker/engine DataDirectory":          "passes its input to encoding/json",
 	"cli/docker/engine Client.Query":           "passes its input to encoding/json",
-	"cli/docker/move Move.sendImages":          "only scans a digest that this process has computed",
+	"cli/docker/move parseDigest":              "only scans a digest that this process has computed",
 	"cli/docker/hostsetup keyOf":               "passes its input to encoding/json",
 	"cli/docker/hostsetup listInputCommand":    "passes its input to encoding/json",
 	"cli/docker/hostsetup grantKey":            "only splits the lines of root's file into words",

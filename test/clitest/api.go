@@ -53,6 +53,9 @@ func (c *Cluster) answer(host string, code api.Code, payload []byte) ([]byte, er
 			e.Ranking = c.Ranking
 		}
 		return jsonReply(c, host, "explanation", e)
+	case api.CodeNotePull:
+		c.Runnerd.notePull(string(payload[1:]), api.PullOutcome(payload[0]))
+		return nil, nil
 	case api.CodeDigestKey:
 		return reply(c, host, "digest key", DigestKey(string(payload)))
 	case api.CodeEnvironment:

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"colloid.net/internal/imagearchive"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 )
@@ -24,6 +25,8 @@ type Runnerd struct {
 	Volumes       []string // declared by every image
 	References    []string // the names of every stored image; nil echoes the request
 	LacksDigests  bool     // the registry has no image that a request names by its digest
+	// Registry, if set, is the registry's answer to every request. The host then offers the image that was pushed last.
+	Registry *operator.RefusedError
 
 	// Files has the hashes of the files in an image, by its digest (sha256:...) and their path.
 	Files map[string]map[string]string
@@ -34,7 +37,9 @@ type Runnerd struct {
 
 	Asked  int    // the number of requests about images
 	Loaded string // the content of the last file
-	pushed string // the digest of the last image that was pushed
+	// Pulled has the references that were pulled, and Unanswered the workloads whose last pull has kept their image.
+	Pulled, Unanswered []string
+	pushed             string // the digest of the last image that was pushed
 }
 
 // Digest returns the digest to which a reference resolves.
@@ -51,6 +56,13 @@ func (r *Runnerd) resolve(q operator.Request) operator.Resolved {
 		resolved.Loaded = true
 	}
 	return resolved
+}
+
+func (r *Runnerd) notePull(key string, outcome api.PullOutcome) {
+	r.Unanswered = slices.DeleteFunc(r.Unanswered, func(other string) bool { return other == key })
+	if outcome == api.PullUnanswered {
+		r.Unanswered = append(r.Unanswered, key)
+	}
 }
 
 // image returns a stored image, whose digest is that of its first name.
@@ -80,7 +92,7 @@ func (c *Cluster) serveRunnerd(socket net.Conn) {
 
 	send := func(r operator.Reply) { _ = conn.Send(r, nil) }
 	if err := c.answerRunnerd(localHost, q, file, send); err != nil {
-		c.Locked(func() { send(operator.Reply{Error: err.Error(), Usage: c.Runnerd.Usage}) })
+		c.Locked(func() { send(operator.Reply{Error: err.Error(), Usage: c.Runnerd.Usage, Cause: operator.CauseOf(err)}) })
 		return
 	}
 	send(operator.Reply{Done: true})
@@ -107,11 +119,18 @@ func (c *Cluster) answerRunnerd(host string, q operator.Request, file *os.File, 
 	switch q.Operation {
 	case operator.OperationResolve:
 		if r.LacksDigests && strings.Contains(q.Reference, "@") {
-			return errors.New("the registry has no such image")
+			return &operator.RefusedError{Text: "the registry has no such image", Cause: operator.CauseAbsent}
 		}
 
-		var resolved operator.Resolved
-		resolved, err = reply(c, host, "resolve", r.resolve(q))
+		resolved := r.resolve(q)
+		if r.Registry != nil && !q.LoadedOnly {
+			if r.pushed == "" || strings.Contains(q.Reference, "@") {
+				return r.Registry
+			}
+			resolved.Digest, resolved.Loaded, resolved.Failure, resolved.Cause = r.pushed, true, r.Registry.Text, r.Registry.Cause
+		}
+
+		resolved, err = reply(c, host, "resolve", resolved)
 		each(operator.Reply{Resolved: &resolved})
 
 	case operator.OperationFiles:
@@ -128,6 +147,10 @@ func (c *Cluster) answerRunnerd(host string, q operator.Request, file *os.File, 
 		each(operator.Reply{Image: &image})
 
 	case operator.OperationPull, operator.OperationList, operator.OperationPrune:
+		if q.Operation == operator.OperationPull {
+			r.Pulled = append(r.Pulled, q.Reference)
+		}
+
 		image := r.image(cmp.Or(q.Reference, "example.org/web:1"))
 		each(operator.Reply{Progress: &operator.Progress{Text: "pulling 34 %, layer 2 of 5\x1b[2J"}})
 		each(operator.Reply{Image: &image})

@@ -56,7 +56,13 @@ printf 'Content-Type: text/plain\r\n\r\nconfirmed'
 // startDockerShop runs dockerShop under Docker, in the directory shop of the user admin. Only root can read ./private.
 func startDockerShop(t *testing.T) dockerHost {
 	t.Helper()
-	h := startDockerHost(t)
+	return startDockerHost(t).runShop()
+}
+
+// runShop is like startDockerShop on a host that runs already.
+func (h dockerHost) runShop() dockerHost {
+	t := h.t
+	t.Helper()
 	h.loadImage("shop-db:15", debimage.PostgreSQL(t))
 	h.loadImage("shop-proxy:1", debimage.Nginx(t, "server { listen 80; location / { proxy_pass http://web; } }"))
 

@@ -18,10 +18,11 @@ const (
 func TestMoveFromDockerAndBack(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
-	needDockerHost(t)
-	t.Parallel()
-	h := startDockerShop(t)
-	customer := startCustomer(h)
+	onBothStores(t, moveFromDockerAndBack)
+}
+
+func moveFromDockerAndBack(t *testing.T, h dockerHost) {
+	customer := startCustomer(h.runShop())
 
 	// The tag moves, but Docker still runs the old image.
 	h.asRoot("docker tag shop-db:15 old-db; docker tag shop-proxy:1 shop-db:15")

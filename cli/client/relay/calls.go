@@ -68,6 +68,8 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 		isAllowed = c.Covers(string(payload))
 	case api.CodeAttendRestore:
 		isAllowed = c.Owns(string(payload))
+	case api.CodeNotePull:
+		isAllowed = len(payload) > 0 && c.hasWorkload(string(payload[1:]))
 	case api.CodeRestorePlan:
 		if project, _, _ := strings.Cut(string(payload), "."); c.Owns(project) {
 			return filtered(c, code, payload, func(plan *api.Release) {

@@ -138,7 +138,7 @@ func (c *Client) Runnerd(ctx context.Context, q operator.Request, file *os.File,
 		case err != nil:
 			return cmp.Or(ctx.Err(), fmt.Errorf("%w: %w", errLost, err))
 		case answer.Error != "":
-			return &operator.RefusedError{Text: answer.Error, Usage: answer.Usage}
+			return &operator.RefusedError{Text: answer.Error, Usage: answer.Usage, Cause: answer.Cause}
 		case answer.Done:
 			return nil
 		}

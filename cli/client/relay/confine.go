@@ -132,6 +132,9 @@ func (v *Server) runnerdFor(o trust.Operator) func(context.Context, operator.Req
 			if i := r.Resolved; i != nil && i.Loaded && !ownsImage(o, i.Reference) && !slices.Contains(q.Blobs, i.Digest) {
 				refusal = fmt.Errorf("a deploy key can look up only the pushed images whose names begin with localhost/%s: "+
 					"push this image, or name it by its digest", strings.Join(o.Prefixes, " or localhost/"))
+				if i.Failure != "" { // the registry would have said the same without that image
+					refusal = &operator.RefusedError{Text: i.Failure, Cause: i.Cause}
+				}
 				return
 			}
 

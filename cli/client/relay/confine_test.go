@@ -33,6 +33,7 @@ var deployCalls = map[api.Code]func(project string) []byte{
 	api.CodeSet: writeIn, api.CodeDelete: writeIn, api.CodeResolve: writeIn, api.CodeValidate: writeIn, api.CodeSignedWrite: writeIn,
 
 	api.CodeAttendRestore: func(project string) []byte { return []byte(project) },
+	api.CodeNotePull:      func(project string) []byte { return append([]byte{byte(api.PullUnanswered)}, keyIn(project)...) },
 	api.CodeRestorePlan:   func(project string) []byte { return []byte(project + ".0000000000000001") },
 
 	api.CodeStatement:   func(project string) []byte { return rangeOf(string(keyIn(project))).Encode() },

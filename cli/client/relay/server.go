@@ -152,6 +152,7 @@ func (v *Server) serveRunnerd(ctx context.Context, s *stream, q request) {
 		refused, ok := errors.AsType[*operator.RefusedError](err)
 		last.Error = err.Error()
 		last.Usage = ok && refused.Usage
+		last.Cause = operator.CauseOf(err)
 	}
 
 	_ = writeMessage(s, last)

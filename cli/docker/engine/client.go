@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -233,15 +232,9 @@ func (e *Client) Image(ctx context.Context, name string) (*Image, error) {
 // String implements images.Store.
 func (e *Client) String() string { return "docker" }
 
-// Save writes an image to a file.
-func (e *Client) Save(ctx context.Context, image, path string) error {
-	file, err := os.Create(path) // one that Docker creates under sudo would belong to root
-	if err != nil {
-		return err
-	}
-
-	err = e.Pipe(ctx, nil, file, "save", "--", image)
-	return errors.Join(err, file.Close())
+// Save writes the archive of an image.
+func (e *Client) Save(ctx context.Context, image string, to io.Writer) error {
+	return e.Pipe(ctx, nil, to, "save", "--", image)
 }
 
 // Digests returns the references of the form REPOSITORY@DIGEST that Docker has recorded for an image.

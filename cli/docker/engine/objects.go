@@ -17,6 +17,7 @@ const (
 	LabelDirectory = "com.docker.compose.project.working_dir"
 	LabelFiles     = "com.docker.compose.project.config_files"     // separated by commas
 	LabelEnvFiles  = "com.docker.compose.project.environment_file" // likewise
+	labelImage     = "com.docker.compose.image"                    // the image's ID, or its manifest's digest since Compose 5.4
 
 	// LabelPlaceholder has the name of the moved project for which a container keeps a name.
 	LabelPlaceholder = "net.colloid.moved"
@@ -48,8 +49,9 @@ type Container struct {
 		Devices       []struct{ PathOnHost string }
 		Sysctls       map[string]string
 	}
-	Mounts          []Mount
-	NetworkSettings struct {
+	ImageManifestDescriptor struct{ Digest string } // with containerd's store, since Docker 28
+	Mounts                  []Mount
+	NetworkSettings         struct {
 		Networks map[string]struct{ IPAddress, GlobalIPv6Address string }
 	}
 
@@ -58,6 +60,11 @@ type Container struct {
 
 // Service returns the name of the container's Compose service, or "".
 func (c Container) Service() string { return c.Config.Labels[LabelService] }
+
+// Manifest returns the digest of the manifest that the container runs, as far as Docker tells. Otherwise it is the ID of the image.
+func (c Container) Manifest() string {
+	return cmp.Or(c.ImageManifestDescriptor.Digest, c.Config.Labels[labelImage], c.Image)
+}
 
 // IsOneOff reports whether `docker compose run` has made the container.
 func (c Container) IsOneOff() bool { return strings.EqualFold(c.Config.Labels[LabelOneOff], "true") }
@@ -112,6 +119,7 @@ func (v Volume) Path() string {
 // Image is a part of the output of `docker image inspect`.
 type Image struct {
 	ID, Architecture string
+	RepoDigests      []string // REPOSITORY@DIGEST
 	Config           struct {
 		Labels  map[string]string
 		Volumes map[string]struct{}
@@ -130,6 +138,12 @@ type Inventory struct {
 type Info struct {
 	DockerRootDir   string
 	SecurityOptions []string
+	DriverStatus    [][2]string
+}
+
+// HasContainerdStore reports whether Docker keeps its images in containerd, which is the default since Docker 29.
+func (i Info) HasContainerdStore() bool {
+	return slices.Contains(i.DriverStatus, [2]string{"driver-type", "io.containerd.snapshotter.v1"})
 }
 
 // RemapsUsers reports whether the files of volumes have other owners than their containers see.

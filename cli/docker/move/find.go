@@ -17,7 +17,6 @@ import (
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/operator"
 )
 
 // Request is a command that deploys services of a Compose project.
@@ -48,10 +47,12 @@ type Move struct {
 	host   string // the ID of this host's cell
 	survey *survey
 
+	hasContainerdStore bool
+
 	stage     stage
-	journal   *journal                      // nil before the first attempt
-	images    map[string]*operator.Resolved // by the key of the workload
-	hostPorts []uint64                      // of this host's programs to which the containers are connected
+	journal   *journal                 // nil before the first attempt
+	images    map[string]*serviceImage // by the key of the workload
+	hostPorts []uint64                 // of this host's programs to which the containers are connected
 	attempt   plan.Move
 	remarks   []string // for the end of the output
 }
@@ -127,7 +128,7 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 	if err := m.check(ctx, state); err != nil {
 		return nil, m.withUnfinished(err)
 	}
-	return m, m.findImages(ctx)
+	return m, m.findImages(ctx, s)
 }
 
 // IsReleased reports whether an earlier command has released the project. The caller then calls Resume, deploys as usual, waits
@@ -254,6 +255,8 @@ func (m *Move) check(ctx context.Context, state projectState) error {
 	if err != nil {
 		return exit.Wrap("ask Docker for its settings", err)
 	}
+
+	m.hasContainerdStore = info.HasContainerdStore()
 	if err := m.survey.check(); err != nil {
 		return exit.Wrap("look at Docker's data", err)
 	}

@@ -23,6 +23,9 @@ import (
 // placeholderImage has no files, so none of its containers can start. Any image of the project would pass on its labels and volumes.
 const placeholderImage = "colloid-placeholder"
 
+// keptInfix is in the name of a container that a move has kept, between its former name and the time.
+const keptInfix = "-before-colloid-"
+
 // Resume completes the release that an earlier command has begun. It copies nothing.
 func (m *Move) Resume(ctx context.Context, s *client.Session) error {
 	m.app.Talk("finishing the move of %s from Docker", m.Project.Spelling)
@@ -143,12 +146,10 @@ func (m *Move) replaceContainers(ctx context.Context) (err error) {
 	}
 
 	tag := time.Now().UTC().Format("20060102-150405")
-	for _, c := range m.survey.own {
-		image := "colloid-saved/" + imageNameOf(c.Name) + ":" + tag
-		if _, err := m.docker.Run(ctx, "commit", c.ID, image); err != nil {
+	for i := range m.survey.own {
+		if err := m.saveFiles(ctx, &m.survey.own[i], tag); err != nil {
 			return err
 		}
-		m.app.Talk("%s: its files outside volumes are saved in Docker's image %s", c.Name, image)
 	}
 
 	if err := m.providePlaceholderImage(ctx); err != nil {
@@ -165,6 +166,32 @@ func (m *Move) replaceContainers(ctx context.Context) (err error) {
 		}
 	}
 	return m.docker.Sync(ctx)
+}
+
+// saveFiles saves a container's files outside volumes in an image. Docker cannot do that once it has dropped the container's own
+// image, or if its disk is full. The container then stays, under a name that no placeholder takes.
+func (m *Move) saveFiles(ctx context.Context, c *engine.Container, tag string) error {
+	if strings.Contains(c.Name, keptInfix) { // by an earlier attempt
+		return nil
+	}
+
+	image := "colloid-saved/" + imageNameOf(c.Name) + ":" + tag
+	_, failure := m.docker.Run(ctx, "commit", c.ID, image)
+	if failure == nil {
+		m.app.Talk("%s: its files outside volumes are saved in Docker's image %s", c.Name, image)
+		return nil
+	}
+
+	kept := c.Name + keptInfix + tag
+	if _, err := m.docker.Run(ctx, "rename", c.ID, kept); err != nil {
+		return errors.Join(failure, err)
+	}
+
+	m.remark("warning: Docker keeps the stopped container %s as %s, because its files outside volumes could not be saved: %v\n"+
+		"  Do not start that container, which has the old data. Copy any files that you need, and then run `%s`.",
+		c.Name, kept, failure, m.docker.Advice("rm", kept))
+	c.Name = kept
+	return nil
 }
 
 func (m *Move) providePlaceholderImage(ctx context.Context) error {

@@ -20,6 +20,7 @@ import (
 var AcceptNames = []accept.Name{
 	accept.DockerUser,
 	accept.Firewall,
+	accept.NoUpdates,
 }
 
 // A planCheck returns one kind of reasons against a move, and may add to its proposal. It changes nothing else. An error means that

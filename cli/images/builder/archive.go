@@ -9,7 +9,6 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strings"
 
 	digest "github.com/opencontainers/go-digest"
 	specs "github.com/opencontainers/image-spec/specs-go"
@@ -20,6 +19,7 @@ import (
 
 // Image is the image in an archive from Save.
 type Image struct {
+	Contents
 	Config Blob
 	Layers []Blob // lowest first
 }
@@ -39,11 +39,12 @@ func (b Blob) descriptor() ocispec.Descriptor {
 
 // ReadArchive reads and hashes the only image of an archive. The image keeps reading from it.
 func ReadArchive(archive *io.SectionReader) (*Image, error) {
-	files, err := imagearchive.Read(archive, archive.Size())
+	contents, err := ReadContents(archive)
 	if err != nil {
 		return nil, err
 	}
 
+	files := contents.files
 	images, err := files.DockerImages()
 	if err != nil {
 		return nil, err
@@ -67,7 +68,7 @@ func ReadArchive(archive *io.SectionReader) (*Image, error) {
 		blobs = append(blobs, blob)
 	}
 
-	image := &Image{Layers: blobs[:len(blobs)-1], Config: blobs[len(blobs)-1]}
+	image := &Image{Contents: contents, Layers: blobs[:len(blobs)-1], Config: blobs[len(blobs)-1]}
 	image.Config.MediaType = ocispec.MediaTypeImageConfig
 	return image, nil
 }
@@ -132,7 +133,7 @@ func (i *Image) WriteLayout(to io.Writer, name string, layers []string) error {
 	files := map[string]Blob{}
 	wanted := slices.DeleteFunc(slices.Clone(i.Layers), func(b Blob) bool { return !slices.Contains(layers, b.Digest) })
 	for _, blob := range append(wanted, manifest, i.Config) {
-		files["blobs/"+strings.Replace(blob.Digest, ":", "/", 1)] = blob
+		files[blobPath(blob.Digest)] = blob
 	}
 
 	archive := tar.NewWriter(to)

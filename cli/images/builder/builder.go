@@ -131,13 +131,26 @@ func (b Builder) Digests(ctx context.Context, image string) ([]string, error) {
 	return strings.Fields(string(output)), nil
 }
 
-// Save writes an image to a file in the format of "docker save".
-func (b Builder) Save(ctx context.Context, image, path string) error {
+// String returns the name of the command.
+func (b Builder) String() string { return string(b) }
+
+// Save writes an image in the format of "docker save". It names no file, because Docker's snap sees other directories.
+func (b Builder) Save(ctx context.Context, image string, to io.Writer) error {
 	if strings.HasPrefix(image, "-") {
 		return fmt.Errorf("invalid image name %.80q", image)
 	}
+
+	arguments := []string{"save", image}
 	if b == "buildah" {
-		return b.run(ctx, "push", "--quiet", image, "docker-archive:"+path)
+		arguments = []string{"push", "--quiet", image, "docker-archive:/dev/stdout"}
 	}
-	return b.run(ctx, "save", "--output", path, image)
+
+	var complaint strings.Builder
+	command := b.command(ctx, arguments...)
+	command.Stdout = to
+	command.Stderr = &complaint
+	if err := command.Run(); err != nil {
+		return fmt.Errorf("%s %s: %s", b, arguments[0], cmp.Or(strings.TrimSpace(complaint.String()), err.Error()))
+	}
+	return nil
 }

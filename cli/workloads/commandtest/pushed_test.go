@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,24 +16,39 @@ import (
 
 const pushedName = "example.org/web:1"
 
-// pushFromDocker pushes an image with some content, for which Docker lists the given digests.
-func pushFromDocker(t *testing.T, d *clitest.Cluster, content, repoDigests string) {
-	t.Helper()
+// savedImage returns the output of `docker save` for an image with some content. The archive has further files.
+func savedImage(content string, further map[string]string) string {
+	files := map[string]string{
+		"layer.tar": content, "config.json": `{"architecture": "amd64"}`, "manifest.json": `[{"Config": "config.json", "Layers": ["layer.tar"]}]`,
+	}
+	maps.Copy(files, further)
 
 	var saved bytes.Buffer
 	archive := tar.NewWriter(&saved)
-	for _, file := range [][2]string{
-		{"layer.tar", content}, {"config.json", `{"architecture": "amd64"}`},
-		{"manifest.json", `[{"Config": "config.json", "Layers": ["layer.tar"]}]`},
-	} {
-		_ = archive.WriteHeader(&tar.Header{Name: file[0], Size: int64(len(file[1]))})
-		_, _ = archive.Write([]byte(file[1]))
+	for name, text := range files {
+		_ = archive.WriteHeader(&tar.Header{Name: name, Size: int64(len(text))})
+		_, _ = archive.Write([]byte(text))
 	}
 	_ = archive.Close()
+	return saved.String()
+}
+
+// indexOf returns the index.json that containerd's store saves for an image, which it may have pulled as privateName.
+func indexOf(digest string, isPulled bool) string {
+	sources := "other"
+	if isPulled {
+		sources += ",team/web"
+	}
+	return fmt.Sprintf(`{"manifests": [{"digest": %q, "annotations": {"containerd.io/distribution.source.example.org": %q}}]}`, digest, sources)
+}
+
+// pushFromDocker pushes the result of savedImage, for which Docker lists the given digests.
+func pushFromDocker(t *testing.T, d *clitest.Cluster, content, repoDigests string, further map[string]string) {
+	t.Helper()
 
 	bin := t.TempDir()
-	script := fmt.Sprintf("#!/bin/sh\ncase $1 in save) /bin/cp %s/image.tar $3;; image) echo %s;; esac\n", bin, repoDigests)
-	for name, text := range map[string]string{"image.tar": saved.String(), "docker": script} {
+	script := fmt.Sprintf("#!/bin/sh\ncase $1 in save) /bin/cat %s/image.tar;; image) echo %s;; esac\n", bin, repoDigests)
+	for name, text := range map[string]string{"image.tar": savedImage(content, further), "docker": script} {
 		if err := os.WriteFile(filepath.Join(bin, name), []byte(text), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -56,12 +72,12 @@ func TestPushedImageFromARegistryGetsItsUpdates(t *testing.T) {
 	}
 	isRegistrys := func(key string) bool { return d.Held(key).ImageDigest == d.Runnerd.Digest(pushedName) }
 
-	pushFromDocker(t, d, "one", fmt.Sprintf("example.org/web@sha256:%x", d.Runnerd.Digest(pushedName)))
+	pushFromDocker(t, d, "one", fmt.Sprintf("example.org/web@sha256:%x", d.Runnerd.Digest(pushedName)), nil)
 	pull("created")
 	pull("unchanged")
 
 	// A push comes before the registry's image.
-	pushFromDocker(t, d, "two", fmt.Sprintf("example.org/web@sha256:%x", d.Runnerd.Digest(pushedName)))
+	pushFromDocker(t, d, "two", fmt.Sprintf("example.org/web@sha256:%x", d.Runnerd.Digest(pushedName)), nil)
 	d.Runnerd.Generation = "newer"
 	pull("updated")
 	if isRegistrys("spread.web") {
@@ -90,7 +106,7 @@ func TestPushedImageOfOnesOwnIsNeverPulled(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			d := clitest.New(t)
 			d.Runnerd.LacksDigests = c.isUnpublished
-			pushFromDocker(t, d, "one", c.repoDigests)
+			pushFromDocker(t, d, "one", c.repoDigests, map[string]string{"index.json": indexOf(digest[1:], false)})
 
 			file := filepath.Join(t.TempDir(), "compose.yaml")
 			if err := os.WriteFile(file, []byte("{name: shop, services: {web: {image: '"+pushedName+"'}}}"), 0o600); err != nil {

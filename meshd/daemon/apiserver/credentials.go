@@ -179,6 +179,7 @@ var levels = map[api.Code]level{
 	api.CodeRecordRelease: levelWrite,
 	api.CodeKeepSecrets:   levelWrite,
 	api.CodeAttendRestore: levelWrite,
+	api.CodeNotePull:      levelWrite,
 	api.CodeRestorePlan:   levelRead,
 
 	api.CodeBackupSync:        levelWrite,

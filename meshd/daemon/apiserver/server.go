@@ -485,6 +485,8 @@ func describe(code api.Code, payload []byte) string {
 		return fmt.Sprintf("digest key of %.96q", payload)
 	case api.CodeAttendRestore:
 		return fmt.Sprintf("continue the restore of %.96q", payload)
+	case api.CodeNotePull:
+		return fmt.Sprintf("note a pull of %.96q", payload[min(len(payload), 1):])
 	case api.CodeKeepSecrets:
 		return "prepare the secrets of a rollback"
 	case api.CodeLeave:

@@ -121,8 +121,11 @@ func (f *fetcher) run(ctx context.Context) (Outcome, error) {
 	}
 
 	first, outcome, err := f.resolve(ctx)
-	if err != nil || f.job.Kind == JobResolve {
-		return outcome, err
+	if err != nil {
+		return outcome, f.explainLostDigest(ctx, err)
+	}
+	if f.job.Kind == JobResolve {
+		return outcome, nil
 	}
 
 	err = f.fetchImage(ctx, first, outcome.Digest)
@@ -213,6 +216,10 @@ func isTimeout(err error) bool {
 }
 
 func statusError(who string, status int, job *Job) error {
+	return answerError{describeStatus(who, status, job), status}
+}
+
+func describeStatus(who string, status int, job *Job) error {
 	switch status {
 	case http.StatusUnauthorized, http.StatusForbidden:
 		if job.Credentials == nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/name"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/operator"
 	"colloid.net/runnerd/image/manifest"
 )
 
@@ -83,7 +84,8 @@ type Message struct {
 	From          string          `json:"from,omitempty"` // registry or cell
 	Sources       []string        `json:"sources,omitempty"`
 	Error         string          `json:"error,omitempty"`
-	Refused       bool            `json:"refused,omitempty"`  // the error is permanent
+	Refused       bool            `json:"refused,omitempty"` // the error is permanent
+	Cause         operator.Cause  `json:"cause,omitempty"`
 	NoSpace       bool            `json:"no_space,omitempty"` // the error is a full disk
 }
 

@@ -48,6 +48,7 @@ func Main() int {
 	if err != nil {
 		last = Message{Kind: MessageFailed, Error: shorten(err.Error()), Refused: errors.As(err, new(refusal))}
 		last.NoSpace = errors.Is(err, syscall.ENOSPC)
+		last.Cause = causeOf(err)
 	}
 	if conn.Send(last, nil) != nil {
 		return 1

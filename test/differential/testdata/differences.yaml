@@ -143,7 +143,7 @@ develop:
 pull_policy daily:
   result: announced
   text: "has no effect: a tag is resolved when it is first applied, and again only with --pull or pull_policy: always"
-pull_policy never:
+pull_refresh_after:
   result: announced
   text: "has no effect: a tag is resolved when it is first applied, and again only with --pull or pull_policy: always"
 cpu_shares:
