@@ -176,6 +176,8 @@ func checkHome(pkg, target string) string {
 		return "internal imports only ipc"
 	case pkg == "cli/host" && target == "addons/console":
 		return "" // the console of a remote cluster runs where the operator's key is, and that machine has only the CLI
+	case pkg == "cli/provision" && target == "packaging":
+		return "" // a single package comes without the script that installs it
 	case homeOf(pkg) != homeOf(target):
 		return "outside its own directory, a daemon or the CLI imports only internal and ipc"
 	}
