@@ -19,8 +19,8 @@ import (
 var exemptionComment = userdata.AppendString(nil, userdata.TypeComment, "added by Colloid")
 
 // passDockerPolicy exempts Colloid's interfaces from the policy that dockerd gives the chain FORWARD, which drops all
-// traffic but Docker's own. The rules go last, so those of the administrator still apply. If another firewall program is
-// loaded, the policy may be its own, and is left alone.
+// traffic but Docker's own. The rules go last, so those of the administrator still apply. If ufw is loaded, the policy may be
+// its own, and is left alone. firewalld has a table of its own.
 func passDockerPolicy(conn *nftables.Conn, family nftables.TableFamily) {
 	table := &nftables.Table{Family: family, Name: "filter"}
 	chain, err := conn.ListChain(table, "FORWARD")
@@ -37,7 +37,7 @@ func passDockerPolicy(conn *nftables.Conn, family nftables.TableFamily) {
 		isPresent := slices.ContainsFunc(rules, func(r *nftables.Rule) bool {
 			return len(r.Exprs) > len(match) && reflect.DeepEqual(nft.Expr(r.Exprs[:len(match)]), match)
 		})
-		if isPresent || len(firewalls.Loaded()) > 1 {
+		if isPresent || slices.Contains(firewalls.Loaded(), firewalls.UFW) {
 			continue
 		}
 

@@ -134,17 +134,26 @@ func count(conn *nftables.Conn, chain *nftables.Chain) (packets uint64, ok bool)
 
 // diagnose names the firewalls that are installed, with the commands that let container traffic through.
 func diagnose() *bpfpb.Alarm {
-	loaded := firewalls.Loaded()
-	if len(loaded) == 0 {
-		loaded = []firewalls.Firewall{firewalls.Other}
-	}
-
 	var names, fixes []string
-	for _, f := range loaded {
+	for _, f := range firewalls.Loaded() {
 		names, fixes = append(names, f.Name), append(fixes, f.Allow)
 	}
 
+	// An exemption from hand-written forwarding rules would open the published ports that those rules guard.
+	var hints []string
+	switch {
+	case firewalls.DockerUserCanDrop():
+		names = append(names, "DOCKER-USER")
+		hints = append(hints, "Before you exempt containers from the chain DOCKER-USER, follow "+firewalls.Guide+".")
+	case len(names) == 0:
+		names, fixes = []string{firewalls.Other.Name}, []string{firewalls.Other.Allow}
+		hints = append(hints, "If forwarding rules guard a published port, first write input rules for that port.")
+	}
+	if len(fixes) > 0 {
+		hints = append(hints, "To allow that traffic, run this on the host: "+strings.Join(fixes, "; "))
+	}
+
 	alarm := api.AlarmNetworkFirewall.Warning("another firewall on this host ("+strings.Join(names, ", ")+") drops container traffic",
-		"To allow that traffic, run this on the host: "+strings.Join(fixes, "; "))
+		strings.Join(hints, " "))
 	return &bpfpb.Alarm{Code: string(alarm.Code), Text: alarm.Text, Hint: alarm.Hint}
 }

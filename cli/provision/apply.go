@@ -68,5 +68,6 @@ If a host is down, the command changes the other hosts and then fails. It is saf
 
 	o.format.Register(command, []difference{})
 	o.registerSetUp(command)
+	o.registerOpenPorts(a, command)
 	return command
 }

@@ -60,6 +60,8 @@ type options struct {
 	format client.OutputFormat
 	// setsUpHosts installs and joins the hosts that have no cell yet.
 	setsUpHosts bool
+	// guardsPorts refuses a new host that would open ports; see checkOpenPorts.
+	guardsPorts bool
 	// isExact also undoes the changes that were made without the file.
 	isExact bool
 	// toleratesMissed is set if the command has done its work even while other hosts are down.
@@ -271,6 +273,9 @@ func (c *change) apply(ctx context.Context) error {
 	c.noteKernelExposure()
 	c.noteLiveDirectories()
 	c.checkDistance(ctx)
+	if err := c.checkOpenPorts(ctx); err != nil {
+		return err
+	}
 	if proceed, err := c.confirm(c.app, c.risks); !proceed {
 		return err
 	}

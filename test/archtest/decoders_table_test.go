@@ -8,6 +8,8 @@ var unfuzzed = map[string]string{
 	"test/compat ReadJSON":                     "reads the repository's own fixtures",
 	"internal/helper checkFormat":              "only compares the text with a constant",
 	"cli/cluster readUsage":                    "passes the frames to attach.ParseUsage, which is fuzzed",
+	"cli/docker/move Move.checkReach":          "only tests whether a file of the kernel is empty",
+	"cli/docker/move Move.configuredBinding":   "passes root's own file to encoding/json",
 	"addons/console server.signedEntries":      "passes its input to encoding/json",
 	"addons/console server.askEdge":            "passes its input to encoding/json",
 	"cli/volumes Client.Restore":               "only compares its argument with the IDs of snapshots",

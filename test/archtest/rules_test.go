@@ -81,7 +81,7 @@ var layers = [][]string{
 	{"runnerd/guest"},
 	{"cli/host/requirements"},
 	{"cli/host/launcher", "cli/host/doctor"},
-	{"cli/accept", "cli/asroot"},
+	{"cli/accept", "cli/asroot", "cli/firewall"},
 	{"cli/docker/engine"},
 	{"cli/filetree", "cli/docker/movedlist"},
 	{"cli/images/builder"},

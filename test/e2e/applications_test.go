@@ -88,7 +88,7 @@ func TestApplicationsUnderFaults(t *testing.T) {
 	needProvisioning(t)
 	f := startHosts(t, 3)
 	f.shell("colloid init root@host1 --packages v1")
-	f.shell("colloid cells add root@host2 root@host3")
+	f.shell("colloid cells add root@host2 root@host3 --accept open-ports")
 
 	for _, project := range testedProjects() {
 		var isInterrupted bool

@@ -92,7 +92,7 @@ func (p team) setUpPhotos(bytes int64) {
 	p.shell("colloid init root@host1")
 	p.giveBackupKey(1)
 	p.on(p.host(1), "chgrp colloid-backup /etc/backup.key; chmod g+r /etc/backup.key")
-	p.shell("colloid cells add root@host2 --yes")
+	p.shell("colloid cells add root@host2 --yes --accept open-ports")
 
 	const volume = "    volumes: [\"data:/data\"]\nvolumes: {data: {}}"
 	p.writeProject("shop", "shop", "    ports: [\"8080:80\"]\n"+volume)

@@ -246,7 +246,7 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	// Docker's policy needs no operator, but a rule of the administrator is not overridden.
 	n.shell(client.cell.Do, "nft add rule ip filter DOCKER-USER drop")
 	n.await(client.cell, "the firewall alarm", func(s *api.Status) bool {
-		return echoFrom(client.do, "tcp", service[0], 8) != nil && alarmMentions(s, "-I DOCKER-USER") && s.NeedsHuman
+		return echoFrom(client.do, "tcp", service[0], 8) != nil && alarmMentions(s, "(DOCKER-USER)") && s.NeedsHuman
 	})
 	n.shell(client.cell.Do,
 		`nft 'flush chain ip filter DOCKER-USER; table ip filter { chain DOCKER-USER { iifname "colloid*" accept; oifname "colloid*" accept; }; }'`)

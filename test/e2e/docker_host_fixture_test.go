@@ -90,7 +90,13 @@ func startDockerHost(t *testing.T) dockerHost {
 
 func startDockerHostWith(t *testing.T, store imageStore) dockerHost {
 	t.Helper()
-	f := startHostsWith(t, cluster.HostsOptions{Hosts: 1, Release: store.release, Packages: store.packages})
+	return startDockerHostAmong(t, store, 1)
+}
+
+// startDockerHostAmong boots some hosts, and returns the first. The others are left as they are.
+func startDockerHostAmong(t *testing.T, store imageStore, count int) dockerHost {
+	t.Helper()
+	f := startHostsWith(t, cluster.HostsOptions{Hosts: count, Release: store.release, Packages: store.packages})
 	h := dockerHost{f, f.host(1), store}
 
 	const plugin = "/usr/libexec/docker/cli-plugins/docker-compose"

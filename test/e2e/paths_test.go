@@ -71,7 +71,7 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 		head -c 20000000 /dev/urandom >tv/cache; chown -R 1000:1000 .; chmod 600 tv/settings library.db; sync -f .`)
 	f.on(f.host(2), "mkdir -p /srv/scans/in") // as Docker leaves it
 	f.shell("colloid init root@host1 --packages v1")
-	f.shell("colloid cells add root@host2 admin@host3")
+	f.shell("colloid cells add root@host2 admin@host3 --accept open-ports")
 
 	f.write("app/Dockerfile", "FROM scratch\nCOPY busybox init /bin/\nSTOPSIGNAL SIGKILL\nCMD [\"/bin/busybox\", \"sh\", \"/bin/init\"]\n")
 	f.write("app/init", mediaInit)

@@ -432,7 +432,8 @@ func TestAddingAndRemovingAHostSayWhatTheyExpose(t *testing.T) {
 		colloid up -f home/compose.yaml --build --wait`)
 
 	const search = "ssh root@host2 grep -rlI hunter2 /etc/colloid /var/lib/colloid"
-	p.shell("colloid cells add root@host2", "OPEN port 1880:80 of home-web")
+	p.expect(1, "colloid cells add root@host2 --yes", "--accept open-ports", "no host was changed")
+	p.shell("colloid cells add root@host2 --accept open-ports", "OPEN port 1880:80 of home-web")
 	p.shell(search, "notifyd.policy")
 
 	p.shell("sed -i '/^host root@host2/,/^}/d' colloid.cluster; colloid cluster apply --yes", "its disk still has")

@@ -53,6 +53,7 @@ type Container struct {
 	Mounts                  []Mount
 	NetworkSettings         struct {
 		Networks map[string]struct{ IPAddress, GlobalIPv6Address string }
+		Ports    map[string][]struct{ HostIP, HostPort string } // like PortBindings, but as bound
 	}
 
 	IsDamaged bool // Docker cannot describe it, so only its ID, its name, its project and whether it runs are known

@@ -34,6 +34,8 @@ var checks = []planCheck{
 	(*Move).checkPolicy,
 	(*Move).checkRoot,
 	(*Move).checkEdge,
+	(*Move).checkReach,
+	(*Move).checkFirewall, // after checkReach
 }
 
 // propose returns the plan for a goal, unless a refusal stands. It changes nothing.

@@ -28,7 +28,8 @@ type proposal struct {
 	deployment *deploy.Deployment // has the command's flags
 	change     *deploy.Change
 	space      volumes.Space
-	policy     []string // the statements to add to runnerd's policy
+	policy     []string     // the statements to add to runnerd's policy
+	widerPorts []publicPort // those that are refused as wider than Docker's
 	needsEdge  bool
 	links      bool // docker is to be linked to Colloid
 }

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/google/nftables"
@@ -19,18 +20,17 @@ func (h Host) firewall(add report) string {
 
 	known := firewalls.Loaded()
 	for _, f := range known {
-		if f.Name == "Docker" && len(known) == 1 {
-			continue // bpfd lets the traffic pass
-		}
-
 		fix := "unless you have done so, run:\n" + f.Allow
 		if open := firewalls.OpenPort([]firewalls.Firewall{f}, fmt.Sprintf("%d/udp", h.Port)); open != "" {
-			fix += "\n" + open + "\nand open each published port in the same way, and 80/tcp and 443/tcp on an edge"
+			fix += "\n" + open + "\nand open each public port in the same way, and 80/tcp and 443/tcp on an edge"
 		}
 		add(Warn, f.Name+" drops the traffic of containers by default", fix)
 	}
 
-	if firewalls.OpenPort(known, "") != "" {
+	if firewalls.DockerUserCanDrop() {
+		add(Warn, "the chain DOCKER-USER does not guard Colloid's ports, and may drop the traffic of containers", "follow "+firewalls.Guide)
+	}
+	if len(known) > 0 {
 		return "" // that program manages the chains, and would discard rules that are added by hand
 	}
 
@@ -40,6 +40,7 @@ func (h Host) firewall(add report) string {
 		add(Warn, "cannot list nftables chains: "+err.Error(), "run `sudo colloid doctor`")
 	}
 
+	hasDocker := slices.ContainsFunc(chains, func(c *nftables.Chain) bool { return c.Name == "DOCKER-USER" })
 	families := map[nftables.TableFamily]string{
 		nftables.TableFamilyINet: "inet", nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6",
 	}
@@ -52,17 +53,18 @@ func (h Host) firewall(add report) string {
 
 		name := family + " " + c.Table.Name + " " + c.Name
 		fix := "unless such rules exist, add and save them with your firewall tool:\n"
-		rule := "nft insert rule " + name
 		switch *c.Hooknum {
 		case *nftables.ChainHookInput:
 			add(Warn, "chain "+name+" drops incoming traffic by default",
-				fmt.Sprintf("%s%s udp dport %d accept\n%[2]s iifname 'colloid*' accept\nand a rule for each published port, and for 80 and 443 on an edge", fix, rule, h.Port))
+				fmt.Sprintf("%snft insert rule %s udp dport %d accept\n%s\nand a rule for each public port, and for 80 and 443 on an edge",
+					fix, name, h.Port, strings.Join(firewalls.ExemptContainers(name, "input"), "\n")))
 		case *nftables.ChainHookForward:
-			if len(known) > 0 && c.Name == "FORWARD" {
-				continue // Docker's
+			if c.Name == "FORWARD" && hasDocker {
+				continue // bpfd lets the traffic pass Docker's policy
 			}
 			add(Warn, "chain "+name+" drops forwarded traffic by default, which cuts off containers",
-				fix+rule+" iifname 'colloid*' accept\n"+rule+" oifname 'colloid*' accept")
+				fix+strings.Join(firewalls.ExemptContainers(name, "forward"), "\n")+
+					"\nif that chain guards a published port, first write input rules for the port")
 		}
 	}
 

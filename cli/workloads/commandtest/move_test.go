@@ -24,6 +24,7 @@ case "$1 $2" in
 "container inspect") cat containers.json; exit 1 ;;
 "info "*) echo {} ;;
 "image inspect") exit 1 ;;
+"network inspect") cat networks.json ;;
 "ps "* | "volume ls" | "diff "*) ;;
 "events "*) cat events ;;
 *) echo "$*" >>log; [ "$1" != stop ] || sed -i s/true/false/ containers.json ;;
@@ -48,14 +49,17 @@ func newDockerShop(t *testing.T) *dockerShop {
 
 	container := func(service string) string {
 		return fmt.Sprintf(`{"Id": %q, "Name": "/shop-%[1]s-1", "State": {"Running": true, "StartedAt": "1"},
-			"HostConfig": {"RestartPolicy": {"Name": "always"}}, "Config": {"Labels": {"com.docker.compose.oneoff": "False",
-			"com.docker.compose.project": "shop", "com.docker.compose.service": %[1]q}}}`, service)
+			"HostConfig": {"RestartPolicy": {"Name": "always"}, "PortBindings": {"80/tcp": [{"HostPort": "8080"}]}},
+			 "Config": {"Labels": {"com.docker.compose.oneoff": "False",
+			"com.docker.compose.project": "shop", "com.docker.compose.service": %[1]q}},
+			"NetworkSettings": {"Ports": {"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}, {"HostIp": "::", "HostPort": "8080"}]}}}`, service)
 	}
 	d.write("containers.json", "["+container("db")+","+container("web")+"]")
 	d.write("compose.yaml", "name: shop\nservices: {db: {image: db:1}, web: {image: web:1, depends_on: [db], ports: [8080:80]}}")
 	d.write("docker", fakeDocker)
 	d.write("sudo", "#!/bin/sh\n")
 	d.write("events", "")
+	d.write("networks.json", "[]")
 	return d
 }
 

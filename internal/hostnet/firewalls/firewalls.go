@@ -3,11 +3,11 @@ package firewalls
 
 import (
 	"fmt"
-	"slices"
 	"strings"
-
-	"github.com/google/nftables"
 )
+
+// Guide names the text that shows how to keep the limits of Docker's ports.
+const Guide = `the section "Keep your firewall's limits" of the guide "Move a project from Docker"`
 
 // Firewall is a program that filters the host's traffic.
 type Firewall struct {
@@ -17,6 +17,10 @@ type Firewall struct {
 	Allow string
 	// open is the format of the command that opens a port such as 80/tcp. It is empty if the program has no input rules.
 	open string
+	// openIPv4 is like open for IPv4 alone. Its arguments are a port or a range, and a protocol.
+	openIPv4 string
+	// rangeSign stands between the ends of a range of ports.
+	rangeSign string
 	// sign is the name of one of its chains or tables.
 	sign string
 }
@@ -32,17 +36,22 @@ const dockerDropIn = `d=/etc/systemd/system/docker.service.d; mkdir -p $d; ` +
 	`printf '[Service]\nExecStartPost=-%s -I DOCKER-USER %s colloid+ -j ACCEPT\n' ` +
 	`iptables -i iptables -o ip6tables -i ip6tables -o >$d/colloid.conf; systemctl daemon-reload`
 
-var known = []Firewall{
-	{Name: "Docker", sign: "DOCKER-USER", Allow: iptables("DOCKER-USER") + "; " + dockerDropIn},
-	{
+// The programs that manage a host's rules.
+var (
+	UFW = Firewall{
 		Name: "ufw", sign: "ufw-user-forward", open: "ufw allow %s",
+		openIPv4: "ufw allow from 0.0.0.0/0 to any port %s proto %s", rangeSign: ":",
 		Allow: "ufw allow in on colloid+; ufw allow out on colloid+; ufw route allow in on colloid+; ufw route allow out on colloid+",
-	},
-	{
+	}
+	Firewalld = Firewall{
 		Name: "firewalld", sign: "firewalld", open: "firewall-cmd --permanent --add-port=%s; firewall-cmd --reload",
+		openIPv4: "firewall-cmd --permanent --add-rich-rule='rule family=ipv4 port port=%s protocol=%s accept'; firewall-cmd --reload", rangeSign: "-",
 		Allow: "firewall-cmd --permanent --zone=trusted --add-interface=colloid+; firewall-cmd --reload",
-	},
-}
+	}
+)
+
+// Docker stands for the policy that dockerd gives the chain FORWARD. It needs the operator only with iptables-legacy.
+var Docker = Firewall{Name: "Docker", sign: "DOCKER-USER", Allow: iptables("DOCKER-USER") + "; " + dockerDropIn}
 
 // Other stands for rules that no known program manages.
 var Other = Firewall{
@@ -51,12 +60,24 @@ var Other = Firewall{
 		` # and save the rules; with nftables, accept "colloid*" in the input, forward and output chains`,
 }
 
-// Loaded returns the known programs whose rules are loaded.
-func Loaded() []Firewall {
-	chains, _ := new(nftables.Conn).ListChains()
-	return slices.DeleteFunc(slices.Clone(known), func(f Firewall) bool {
-		return !slices.ContainsFunc(chains, func(c *nftables.Chain) bool { return c.Name == f.sign || c.Table.Name == f.sign })
-	})
+// ExemptContainers returns the commands that let container traffic pass a chain of nftables, such as "inet filter input".
+func ExemptContainers(chain, hook string) (commands []string) {
+	if hook != "output" {
+		commands = append(commands, "nft insert rule "+chain+` iifname '"colloid*"' accept`)
+	}
+	if hook != "input" {
+		commands = append(commands, "nft insert rule "+chain+` oifname '"colloid*"' accept`)
+	}
+	return commands
+}
+
+// OpenIPv4 returns the commands that open a range of ports to all IPv4 clients. f is UFW or Firewalld.
+func (f Firewall) OpenIPv4(first, last uint16, protocol string) string {
+	ports := fmt.Sprint(first)
+	if last != first {
+		ports += fmt.Sprint(f.rangeSign, last)
+	}
+	return fmt.Sprintf(f.openIPv4, ports, protocol)
 }
 
 // OpenPort returns the commands with which these firewalls open a port such as 80/tcp, or "" if none of them can.
