@@ -121,9 +121,13 @@ func attachLoop() (*os.File, error) {
 // so the default of 128 KiB leaves the disk idle. Much more would slow down databases, since a fault in a mapped file reads as much.
 const readAhead = 1 << 20
 
-// setReadAhead only logs a failure, since the volume works with any read-ahead.
+// setReadAhead keeps a larger value, which recent kernels may have chosen. It only logs a failure, since any value works.
 func setReadAhead(loop *os.File) {
 	const sectorSize = 512
+	if sectors, err := unix.IoctlGetInt(int(loop.Fd()), unix.BLKRAGET); err == nil && sectors >= readAhead/sectorSize {
+		return
+	}
+
 	if err := unix.IoctlSetInt(int(loop.Fd()), unix.BLKRASET, readAhead/sectorSize); err != nil {
 		ratelog.Warn("cannot set a volume's read-ahead", "device", loop.Name(), "error", err)
 	}
