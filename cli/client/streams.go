@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"sync"
@@ -164,27 +165,33 @@ func (r *Remote) emptyPiece() []byte {
 	}
 }
 
-// Read implements io.Reader.
-func (r *Remote) Read(p []byte) (int, error) {
-	if len(r.rest) == 0 {
-		piece, ok := <-r.pieces
-		if !ok {
-			if r.err != nil {
-				return 0, r.err
-			}
-			return 0, io.EOF
+// Read implements io.Reader. It returns as much as has arrived.
+func (r *Remote) Read(p []byte) (n int, err error) {
+	for n < len(p) && (n == 0 || len(r.rest) > 0 || len(r.pieces) > 0) {
+		if len(r.rest) == 0 && !r.nextPiece() {
+			return n, cmp.Or(r.err, io.EOF)
 		}
 
-		select {
-		case r.spare <- r.piece[:0]:
-		default:
-		}
-		r.piece, r.rest = piece, piece
+		copied := copy(p[n:], r.rest)
+		r.rest = r.rest[copied:]
+		n += copied
+	}
+	return n, nil
+}
+
+// nextPiece waits for data, and returns false at the end of the stream.
+func (r *Remote) nextPiece() bool {
+	piece, ok := <-r.pieces
+	if !ok {
+		return false
 	}
 
-	n := copy(p, r.rest)
-	r.rest = r.rest[n:]
-	return n, nil
+	select {
+	case r.spare <- r.piece[:0]:
+	default:
+	}
+	r.piece, r.rest = piece, piece
+	return true
 }
 
 // Write implements io.Writer.

@@ -52,6 +52,10 @@ const (
 	StreamQueueMax = 256 << 10
 	// StreamChunkMax is the maximum number of data bytes in a client's frame.
 	StreamChunkMax = RequestMax - 4
+	// StreamBatch is about how many bytes of frames each side moves in one system call.
+	StreamBatch = 256 << 10
+	// StreamSocketBuffer lets a socket take a batch while its reader works on the previous one.
+	StreamSocketBuffer = 2 * StreamBatch
 )
 
 // ErrMalformedStream is returned for an invalid stream frame.
@@ -181,7 +185,11 @@ func (d Dialer) Streams() (*StreamConnection, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &StreamConnection{connection: connection, input: bufio.NewReaderSize(connection, StreamChunkMax)}, nil
+
+	if socket, isLocal := connection.(*net.UnixConn); isLocal {
+		_ = socket.SetWriteBuffer(StreamSocketBuffer) // a smaller one is only slower
+	}
+	return &StreamConnection{connection: connection, input: bufio.NewReaderSize(connection, StreamBatch)}, nil
 }
 
 // Open requests a stream, and Next reports the result. The caller must not reuse a handle.
@@ -195,16 +203,19 @@ func (c *StreamConnection) Open(open StreamOpen) error {
 // Write sends data, blocking while the receiver is not reading.
 func (c *StreamConnection) Write(handle uint32, p []byte) error {
 	for len(p) > 0 {
-		n := min(len(p), StreamChunkMax)
 		c.mutex.Lock()
-		c.out = AppendStreamData(c.out[:0], handle, p[:n])
+		c.out = c.out[:0]
+		for len(p) > 0 && len(c.out) <= StreamBatch {
+			n := min(len(p), StreamChunkMax)
+			c.out = AppendStreamData(c.out, handle, p[:n])
+			p = p[n:]
+		}
+
 		_, err := c.connection.Write(c.out)
 		c.mutex.Unlock()
 		if err != nil {
 			return err
 		}
-
-		p = p[n:]
 	}
 
 	return nil

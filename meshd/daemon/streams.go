@@ -20,7 +20,7 @@ const (
 )
 
 // clientStream connects a stream to a control client. The reactor goroutine owns its fields unless noted. It buffers
-// only one client frame and the apiserver.Sink queue; beyond that the stream window provides backpressure.
+// only one batch of client frames and the apiserver.Sink queue; beyond that the stream window provides backpressure.
 type clientStream struct {
 	daemon *Daemon
 	sink   apiserver.Sink

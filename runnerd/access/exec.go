@@ -207,6 +207,10 @@ func socketPair() (ours, theirs *os.File, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
+	for _, fd := range pair {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF, 2*attach.BlockSize) // a smaller one is only slower
+	}
 	return os.NewFile(uintptr(pair[0]), "exec"), os.NewFile(uintptr(pair[1]), "exec"), nil
 }
 

@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"net"
@@ -138,7 +139,28 @@ func (c *client) next() (code byte, payload []byte, err error) {
 
 	// The next request is read only once a stream has taken this data.
 	code, c.streamData, err = api.ReadFrame(c.input, limit, c.streamData)
+	if err == nil && len(c.streamData) > inputBuffer {
+		c.joinStreamData()
+	}
 	return code, c.streamData, err
+}
+
+// joinStreamData adds to streamData the frames for the same stream that have arrived after it. Each write to a stream takes
+// a turn of the event loop.
+func (c *client) joinStreamData() {
+	c.input = bufio.NewReaderSize(c.input, 2*api.StreamBatch) // which changes nothing the second time
+
+	const handleSize = 4
+	for {
+		waiting, _ := c.input.Peek(c.input.Buffered())
+		code, payload, rest, err := api.ParseFrame(waiting, api.RequestMax)
+		if err != nil || api.Code(code) != api.CodeStreamData || !bytes.HasPrefix(payload, c.streamData[:handleSize]) {
+			return
+		}
+
+		c.streamData = append(c.streamData, payload[handleSize:]...)
+		_, _ = c.input.Discard(len(waiting) - len(rest)) // cannot fail after Peek
+	}
 }
 
 // requestBuffered reports whether a whole request has been read from the connection.

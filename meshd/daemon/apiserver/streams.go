@@ -239,6 +239,7 @@ func (c *client) openStream(payload []byte) bool {
 				c.who.UID, c.who.PID, open.Kind, open.Name))
 		}
 
+		_ = c.connection.SetWriteBuffer(api.StreamSocketBuffer) // a smaller one is only slower
 		stream := c.server.options.OpenStream(open, c.who.UID, s)
 		c.mutex.Lock()
 		s.stream = stream
