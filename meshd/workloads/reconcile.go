@@ -218,7 +218,13 @@ func (rc *reconciler) inheritsFiles(view *workloadView) bool {
 			continue
 		}
 
+		// A revision that was on probation when the next one was signed has no valid record, but its host still has its spec.
 		other := rc.views.specOf(view, instance.Digest)
+		at := slices.IndexFunc(view.local, func(l *localInstance) bool { return l.exists() && l.digest == instance.Digest })
+		if other == nil && at >= 0 {
+			other = view.local[at].spec
+		}
+
 		if other != nil && view.spec.SharesFilesWith(other) {
 			return true
 		}

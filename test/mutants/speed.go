@@ -20,6 +20,12 @@ var speedMutants = []mutant{
 		edits: []edit{{" && p.Reached.Has(workload.ConditionHealthy)", ""}},
 		suite: suite{"test/sim", "TestDependencies_AProbationIsAwaitedOnlyIfItCanTakeTheDependencyBack"},
 	},
+	{
+		name:  "restart-starts-beside-an-unnamed-revision",
+		file:  "meshd/workloads/reconcile.go",
+		edits: []edit{{"other == nil && at >= 0", "other == nil && at < -1"}},
+		suite: suite{"test/sim", "TestRestart_StopsFirstWhenItOvertakesAnotherRestart"},
+	},
 }
 
 func init() { mutants = append(mutants, speedMutants...) }
