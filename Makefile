@@ -117,7 +117,7 @@ test-docker: ## compare Compose projects on Docker and on Colloid; REWRITE=1 rec
 	@$(INSTALL_ALL)
 	COLLOID_TIER=soak $(GO) test -count=1 -timeout 30m ./test/differential $(if $(REWRITE),-rewrite)
 	COLLOID_TIER=soak $(GO) test -count=1 -timeout 0 ./test/dockerd ./test/e2e \
-		-run '^Test(EngineRunsAContainer|SameAsDocker|ProceduresAfterAMove|CommandTimesBesideDocker|MigrationGuide|BuiltProjectOutlives.*|ImagePushedFromDocker.*)$$'
+		-run '^Test(EngineRunsAContainer|SameAsDocker|ProceduresAfterAMove|MigrationGuide|BuiltProjectOutlives.*|ImagePushedFromDocker.*)$$'
 
 .PHONY: test-apps
 test-apps: ## use real applications while they are updated, drained, rebooted and lose power; APP=gitea selects one
@@ -136,7 +136,7 @@ soak: ## run the tests of test-full at a larger size, and 10,000 simulator seeds
 race: ## run the tests that start no cluster with the race detector (needs a C compiler)
 	@CGO_ENABLED=1 COLLOID_SAMPLE=1 $(TIERS) race $$($(GO) list $(PACKAGES) | grep -v colloid.net/test/sim)
 
-bench-%: build ## run the benchmarks core, packages, net, volume, edge, vip, scale, cluster or move; see test/bench/run
+bench-%: build ## run the benchmarks docker, core, packages, net, volume, edge, vip, scale, cluster or move; see test/bench/run
 	@test/bench/run $* $(ARGS)
 
 .PHONY: vm

@@ -96,7 +96,12 @@ func startDockerHostWith(t *testing.T, store imageStore) dockerHost {
 // startDockerHostAmong boots some hosts, and returns the first. The others are left as they are.
 func startDockerHostAmong(t *testing.T, store imageStore, count int) dockerHost {
 	t.Helper()
-	f := startHostsWith(t, cluster.HostsOptions{Hosts: count, Release: store.release, Packages: store.packages})
+	return setUpDockerHost(startHostsWith(t, cluster.HostsOptions{Hosts: count, Release: store.release, Packages: store.packages}), store)
+}
+
+// setUpDockerHost configures Docker on the first host, which has the store's packages, and installs Colloid's package there.
+func setUpDockerHost(f hostsFixture, store imageStore) dockerHost {
+	f.t.Helper()
 	h := dockerHost{f, f.host(1), store}
 
 	const plugin = "/usr/libexec/docker/cli-plugins/docker-compose"
