@@ -17,7 +17,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/docker/link"
 	"colloid.net/cli/docker/movedlist"
-	_ "colloid.net/cmd/internal/ballast"
+	_ "colloid.net/internal/ballast"
 )
 
 func main() {
