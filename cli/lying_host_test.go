@@ -347,7 +347,15 @@ func (l *laptop) run(c *clitest.Cluster, script string) (r clitest.Result) {
 	}
 
 	for command := range strings.SplitSeq(strings.TrimLeft(script, "!@$"), ";") {
+		applied, files := c.Applied, c.Files
+		if strings.Contains(command, "trust rm") && applied == nil { // it must read the hosts' policy through a shell
+			c.Applied, c.Files = new(clusterfile.File), map[string]string{"/etc/colloid/runnerd.policy": ""}
+		}
+
 		r = c.RunRemotely(l.variables, "password", strings.Fields(command)...)
+		if applied == nil {
+			c.Applied, c.Files = nil, files
+		}
 		if r.Exit != exit.OK {
 			break
 		}

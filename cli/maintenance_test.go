@@ -34,7 +34,7 @@ func TestRemovingAKeyWithoutAClusterFileFailsWhileAnOperatorLineRemains(t *testi
 	ci, other := trusttest.Key("ci"), trusttest.Key("other")
 	remove(fmt.Sprint("operator cron ", ci)).ExpectError(t, exit.Failed, "can still run commands", "host1", "host3", "'operator cron'")
 	remove(fmt.Sprint("operator ci ", other)).ExpectError(t, exit.Failed, "can still run commands", "'operator ci'")
-	remove("", "host3").ExpectError(t, exit.OK, "cannot read the policy of every host")
+	remove("", "host3").ExpectError(t, exit.Failed, "cannot read the policy of every host")
 
 	if r := remove(fmt.Sprint("operator other ", other)); r.Exit != exit.OK || strings.Contains(r.Errors, "operator line") {
 		t.Errorf("the line of another key yields %+v", r)

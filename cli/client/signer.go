@@ -106,6 +106,9 @@ func (g *Signer) notAuthorized(subject string, cause error) error {
 		subject, cause, cmdline.Format("colloid trust add NAME %s --prefix PROJECT-", key), EnvironmentOperatorKey)
 }
 
+// ErrOvertaken means that a host has refused a new roster, because it has a change that was not signed again for that roster.
+var ErrOvertaken = exit.Errorf(exit.Failed, "the cluster keeps changing while its roster is replaced\n  Repeat the command.")
+
 // Store signs the statements that are drafts, and then stores all of them in order.
 func (g *Signer) Store(statements ...*trust.Statement) error {
 	for _, s := range statements {
@@ -118,7 +121,11 @@ func (g *Signer) Store(statements ...*trust.Statement) error {
 
 	for _, s := range statements {
 		offer := func(host *Session) error { return host.offer(api.CodeStatement, s.Encode(), s) }
-		if err := g.Session.Deliver(s.Subject, offer); err != nil {
+		err := g.Session.Deliver(s.Subject, offer)
+		if refusal, ok := errors.AsType[*api.ReplyError](err); ok && refusal.Errno == api.ErrorBusy && s.Subject == trust.SubjectRoster {
+			return ErrOvertaken
+		}
+		if err != nil {
 			return g.Session.Explain(s.Subject, err)
 		}
 	}

@@ -299,9 +299,11 @@ func (c *change) reportMissed() error {
 	}
 
 	lines := append(c.missed, "  When that is corrected, run `colloid cluster apply`.")
-	keepsLines := c.roster.removesLines && len(c.planned()) < len(c.file.Hosts)
+	// The policy of a host that was not reached may have a line that the cluster file lacks.
+	mayHaveLines := c.roster.removesLines || c.roster.dismissed.Name != ""
+	keepsLines := mayHaveLines && len(c.planned()) < len(c.file.Hosts)
 	if keepsLines {
-		lines = append(lines, "  Until then, the removed key can still run commands and read secrets on a host that was not reached.")
+		lines = append(lines, "  Until then, the removed key can still run commands and read secrets on a host that was not reached, if it has an operator line there.")
 	}
 	if !c.toleratesMissed || keepsLines {
 		return &exit.Error{Code: exit.Failed, Lines: lines}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"reflect"
@@ -19,6 +20,7 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 )
 
 // rosterChange is the difference between the cluster's roster and the file's operators.
@@ -329,7 +331,7 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 	return nil
 }
 
-// CheckOperatorLines implements security.Team. As with a cluster file, a host whose policy is unknown yields only a warning.
+// CheckOperatorLines implements security.Team.
 func (t Team) CheckOperatorLines(ctx context.Context, removed trust.Operator) error {
 	policies, isComplete := readRunnerPolicies(ctx, t.App)
 
@@ -349,12 +351,13 @@ func (t Team) CheckOperatorLines(ctx context.Context, removed trust.Operator) er
 		}
 	}
 
-	if !isComplete {
-		t.App.Talk("warning: cannot read the policy of every host\n  %s", security.OperatorLineRemains(removed.Name))
-	}
 	if len(remaining) > 0 {
 		return exit.Errorf(exit.Failed, "%s has left the roster, but can still run commands and read secrets, because runnerd.policy "+
 			"has an operator line for it\n%s", removed.Name, strings.Join(remaining, "\n"))
+	}
+	if !isComplete {
+		return exit.Errorf(exit.Failed, "%s has left the roster, but this command cannot read the policy of every host\n  %s",
+			removed.Name, security.OperatorLineRemains(removed.Name))
 	}
 	return ctx.Err()
 }
@@ -362,8 +365,9 @@ func (t Team) CheckOperatorLines(ctx context.Context, removed trust.Operator) er
 // readRunnerPolicies returns the text of each runnerd.policy that it can read, by host. Without a context, that is only this host's.
 func readRunnerPolicies(ctx context.Context, a *client.App) (policies map[string]string, isComplete bool) {
 	if target, _ := a.Target(); target == nil {
-		text, _ := os.ReadFile(localPolicyPath(a, "runnerd")) // the result is incomplete anyway
-		return map[string]string{"this host": string(text)}, false
+		text, err := os.ReadFile(localPolicyPath(a, "runnerd"))
+		isRead := err == nil || errors.Is(err, fs.ErrNotExist)
+		return map[string]string{"this host": string(text)}, isRead && isOnlyHost(a)
 	}
 
 	files, unreachable, err := openAll(ctx, a, fileNameOf("runnerd"))
@@ -372,6 +376,16 @@ func readRunnerPolicies(ctx context.Context, a *client.App) (policies map[string
 		policies[f.machine.destination.String()] = f.text
 	}
 	return policies, err == nil && len(unreachable) == 0
+}
+
+// isOnlyHost reports whether the cluster is known to have one member.
+func isOnlyHost(a *client.App) (isAlone bool) {
+	_ = a.With(func(s *client.Session) error { // without an answer, it is not known
+		status, err := s.Status()
+		isAlone = err == nil && !slices.ContainsFunc(status.Cells, func(c api.CellInfo) bool { return !c.Self && c.State != api.MemberGone })
+		return err
+	})
+	return isAlone
 }
 
 // removeFromRoster returns the key that it has removed, which is zero if the roster lacks the name.

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
+	"errors"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -109,7 +110,7 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 	all := slices.DeleteFunc(rosterOf(&g.Verified.Store), before.Obsolete)
 	slices.Reverse(all)
 	if g.Epoch == before.Epoch {
-		return g.Store(all...)
+		return amendRoster(g, all)
 	}
 	if o, _ := g.Operator(trust.PublicKey(g.Key)); o.Role != trust.RoleAdmin {
 		return exit.Errorf(exit.Failed, "this change signs all workloads again\n  Set $%s to the key of an admin in the new roster.",
@@ -130,15 +131,25 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 		g.Session.App.Talk("%s", line)
 	}
 
-	delete(g.Heads, trust.SubjectFreeze) // a freeze must never prevent removing a key
-	drafts := g.Redraft(current)
-	for _, s := range drafts {
-		if s.IsWorkload() && before.Controlled() && before.Frozen() {
-			s.Freeze = before.Heads[trust.SubjectFreeze][0].Stamp // replaces the index in the freeze
-		}
+	last := slices.IndexFunc(all, func(s *trust.Statement) bool { return s.Subject == trust.SubjectRoster })
+	drafts := redraft(g, before, current)
+	if err := g.Store(slices.Concat(drafts, all[:last])...); err != nil {
+		return err
+	}
+	return beginEpoch(g, before, drafts, all[last:])
+}
+
+// amendRoster stores entries of the current epoch, and makes sure that no later one has voided them.
+func amendRoster(g *client.Signer, entries roster) error {
+	if err := g.Store(entries...); err != nil {
+		return err
 	}
 
-	return g.Store(append(drafts, all...)...)
+	now, err := g.Session.Verify(trust.SubjectRoster)
+	if err == nil && now.Epoch > g.Epoch {
+		return errRosterChanged
+	}
+	return nil // the entries are stored, even if no host can confirm the epoch
 }
 
 // carriedOver returns the statements that an admin signs again in the new epoch of a trust store.
@@ -217,6 +228,7 @@ type rosterEdit struct {
 	disabled  []trust.Operator // by an interrupted change, which this one completes
 	newEpoch  bool             // a key loses rights
 	nextRoot  string           // file for a new root key
+	isRepeat  bool             // another change has interrupted this one, and may have completed its removals
 }
 
 func (e *rosterEdit) remove(name string) (found bool) {
@@ -224,7 +236,7 @@ func (e *rosterEdit) remove(name string) (found bool) {
 	e.operators = slices.DeleteFunc(e.operators, func(o trust.Operator) bool { return o.Name == name })
 	found = len(e.operators) < count
 	e.newEpoch = e.newEpoch || found
-	return found || slices.ContainsFunc(e.disabled, func(o trust.Operator) bool { return o.Name == name })
+	return found || e.isRepeat || slices.ContainsFunc(e.disabled, func(o trust.Operator) bool { return o.Name == name })
 }
 
 func errOperatorName(name string) error {
@@ -232,7 +244,7 @@ func errOperatorName(name string) error {
 }
 
 // add lists an operator, in place of any other with that name. Only a loss of rights begins an epoch, because that signs all
-// workloads again, and so undoes the changes that others make meanwhile.
+// workloads again, and so undoes the changes on the other side of a partition.
 func (e *rosterEdit) add(o trust.Operator) error {
 	e.operators = slices.DeleteFunc(e.operators, o.Extends)
 	e.remove(o.Name)
@@ -307,8 +319,24 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 	return printRoster(a, e.operators)
 }
 
-// changeRoster publishes the newest roster that any host has, with a change.
+// changeRoster publishes the newest roster that any host has, with a change. It begins again if another change comes first.
 func changeRoster(s *client.Session, root ed25519.PrivateKey, change func(*rosterEdit) error) error {
+	const attemptsMax = 4
+	for attempt := 1; ; attempt++ {
+		var createsRoot bool // its file cannot be created twice
+		err := changeRosterOnce(s, root, func(e *rosterEdit) error {
+			e.isRepeat = attempt > 1
+			err := change(e)
+			createsRoot = e.nextRoot != ""
+			return err
+		})
+		if !errors.Is(err, errRosterChanged) || createsRoot || attempt == attemptsMax {
+			return err
+		}
+	}
+}
+
+func changeRosterOnce(s *client.Session, root ed25519.PrivateKey, change func(*rosterEdit) error) error {
 	g, err := client.NewRosterSigner(s)
 	if err != nil {
 		return err
@@ -367,18 +395,20 @@ func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []
 
 		change := func(e *rosterEdit) error { return edit(e, arguments) }
 		if *file != "" {
-			var r roster
-			if err := readDocument(*file, &r); err != nil {
+			var document roster
+			if err := readDocument(*file, &document); err != nil {
 				return err
 			}
 
+			r, basis := document.cutBasis()
 			l := &trust.Store{Root: trust.PublicKey(root)}
 			if err := r.addTo(l); err != nil {
 				return err
 			}
 
+			basis = cmp.Or(basis, basisOf(l))
 			l.Heads[trust.SubjectRoot] = slices.DeleteFunc(r, func(s *trust.Statement) bool { return s.Subject != trust.SubjectRoot })
-			return editRoster(a, l, root, change, func(r roster) error { return writeDocument(*file, r) })
+			return editRoster(a, l, root, change, func(r roster) error { return writeDocument(*file, append(r, basis)) })
 		}
 
 		return a.With(func(s *client.Session) error { return changeRoster(s, root, change) })
@@ -482,8 +512,8 @@ func rosterCommands(a *client.App, team Team) []*cobra.Command {
 		Long: `Disables the key at once. It then signs the current state again with your key, so nothing stops, and lists the changes
 that the removed key signed last. If the key was stolen, review them.
 
-With a cluster file, the command also removes the operator lines with that name or key from every host's runnerd.policy. It
-fails if it cannot reach a host that has such a line. Without a cluster file, it names the lines that it finds, and fails.`,
+With a cluster file, the command also removes the operator lines with that name or key from every host's runnerd.policy. Without
+a cluster file, it names the lines that it finds, and fails. It also fails if it cannot read the policy of some host.`,
 		Example: "  colloid trust rm ci", Args: cobra.ExactArgs(1),
 		Annotations: client.Properties{
 			Effect: &client.Object{Kind: client.KindOperator, Result: "deleted"},
@@ -555,12 +585,17 @@ func rosterFileCommands(a *client.App) []*cobra.Command {
 			Effect: &client.Object{Kind: client.KindSetting, Name: "roster", Result: "updated"},
 		}.Annotations(),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
-			var r roster
+			var file roster
 			g, err := client.NewRosterSigner(s)
 			if err != nil {
 				return err
 			}
-			if err := readDocument(arguments[0], &r); err != nil {
+			if err := readDocument(arguments[0], &file); err != nil {
+				return err
+			}
+
+			r, basis := file.cutBasis()
+			if err := r.checkBasis(basis, &g.Verified.Store); err != nil {
 				return err
 			}
 			if err := publishRoster(g, r, g.Statements()); err != nil {

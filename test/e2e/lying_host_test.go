@@ -133,8 +133,10 @@ func TestOperatorWorksThroughALyingHost(t *testing.T) {
 	l.shell("colloid rollback hello 1 --yes --wait", "keeps its current value")
 	expectAtHonestCell("get hello", "env V 1", true)
 
-	l.shell("colloid trust rm mallory --root-key " + f.RootKey())
-	l.shell("colloid trust rm bob --root-key " + f.RootKey())
+	// These hosts may not show their policy, which the command reports after the removal.
+	for _, name := range []string{"mallory", "bob"} {
+		l.shell("colloid trust rm " + name + " --root-key " + f.RootKey() + " || test $? = 1")
+	}
 	expectAtHonestCell("trust show", "bob", false)
 	expectAtHonestCell("trust show", "mallory", false)
 

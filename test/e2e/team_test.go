@@ -418,7 +418,8 @@ func (p team) removeHosts() {
 	p.check(p.host(2).PowerOff())
 	p.await("colloid cells | grep dead")
 	p.expect(1, "ssh host1 colloid cells forget host2 --yes", "requires a signature")
-	p.shell("colloid trust rm eve; sed -i '/^host root@host2/,/^}/d' colloid.cluster")
+	p.expect(1, "colloid trust rm eve", "eve is no longer an operator", "not reached")
+	p.shell("sed -i '/^host root@host2/,/^}/d' colloid.cluster")
 	p.shell("colloid cluster apply --yes; colloid cluster diff; ! colloid cells | grep dead", "forget its dead cell")
 }
 
@@ -503,7 +504,9 @@ func (p team) replaceDeadHost() {
 	p.expect(1, "colloid cells forget host1", "backups", "--yes")
 
 	// The roster does not wait for the dead host.
-	p.shell("colloid trust add bob "+p.newKey("bob")+" --role admin; colloid trust rm bob", "cells replace")
+	p.shell("colloid trust add bob "+p.newKey("bob")+" --role admin", "cells replace")
+	p.expect(1, "colloid trust rm bob", "bob is no longer an operator", "not reached")
+	p.shell("! colloid trust show | grep bob")
 
 	p.interruptAt(1, "exec colloid cells replace host1")
 	p.shell("colloid cells replace host1; colloid cluster diff")

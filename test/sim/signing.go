@@ -170,6 +170,9 @@ func (n terminal) chooseRollback(key string) (digest trust.Digest) {
 func (n terminal) store(s *trust.Statement, done func()) {
 	n.Command(cell.Request{Code: api.CodeStatement, Payload: s.Encode()}, func(r cell.Response) {
 		n.world.Tracef("n%d stores %s: %d %s", n.Index, s.Subject, r.Status, r.Text)
+		if r.Errno == api.ErrorBusy && s.Subject == trust.SubjectRoster {
+			n.next(func() { n.store(s, done) }) // unlike the CLI, it insists without signing the late change
+		}
 		if done != nil && r.Status == api.OK {
 			n.next(done)
 		}

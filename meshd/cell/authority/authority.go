@@ -82,6 +82,7 @@ type Controller struct {
 	footprints     map[string]footprint // of all stored statements, by key
 	previous       []wire.CellID        // the members before the current roster
 	transitionEnds clock.Instant        // clock.Never outside a transition
+	next           nextEpoch
 
 	wholeSince   clock.Instant // since when all members are in service, or clock.Never
 	fileRevision fileRevision
@@ -287,6 +288,8 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	if !changed {
 		return false
 	}
+
+	c.next.noteChange(s, c.trustStore)
 
 	// s may have displaced a newer change, which was acknowledged after the signer of s had read the state. That change is lost.
 	// The first leader of a control plane chooses stamps of its own.
@@ -731,6 +734,11 @@ func (c *Controller) statementCommand(payload []byte, reply func(controller.Resp
 	}
 	if err != nil {
 		reply(controller.Failure(api.ErrorInvalid, err.Error()))
+		return
+	}
+
+	if err := c.next.admit(s, c.trustStore); err != nil {
+		reply(controller.Failure(api.ErrorBusy, err.Error()))
 		return
 	}
 

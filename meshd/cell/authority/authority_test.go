@@ -11,6 +11,7 @@ import (
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/controller/controllertest"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
@@ -29,6 +30,12 @@ func (*testCell) Reread(string)                   {}
 func (*testCell) MembershipChanged()              {}
 func (*testCell) HasState() bool                  { return true }
 func (*testCell) Replacing(string, []byte) func() { return func() {} }
+func (*testCell) KeyQuota() (used, limit int)     { return 0, 1000 }
+
+func (c *testCell) WriteSigned(key string, value, proof []byte, done func(error)) {
+	c.Merge(key, value, proof)
+	done(nil)
+}
 
 func newCell() *testCell {
 	c := &testCell{Host: controllertest.New(1, 2, 3)}
@@ -375,4 +382,33 @@ func TestCellsAgreeWhetherOrNotTheySawAForgottenStatement(t *testing.T) {
 			t.Errorf("%s has %q, want a conflict between v1 and v3", name, got)
 		}
 	}
+}
+
+func TestARosterWaitsForAChangeThatCameAfterItsAdminHadRead(t *testing.T) {
+	c := newSignedCell()
+	stamped := func(stamp trust.ID, epoch uint64) func(*trust.Statement) {
+		return func(s *trust.Statement) { s.Stamp, s.Epoch = stamp, epoch }
+	}
+	store := func(s *trust.Statement) (errno uint16) {
+		c.authority.statementCommand(s.Encode(), func(r controller.Response) { errno = r.Errno })
+		c.Run(10 * time.Millisecond)
+		return errno
+	}
+
+	c.receive(c.sign("admin", web, "stopped", stamped(10, 1)))
+	store(c.sign("admin", web, "stopped", stamped(10, 2)))
+	c.receive(c.sign("admin", web, "started", stamped(20, 1)))
+
+	next := roster("root", 2)
+	if errno := store(next[0]); errno != api.ErrorBusy {
+		t.Fatalf("the roster got the errno %d", errno)
+	}
+
+	store(c.sign("admin", web, "started", stamped(20, 2)))
+	for _, s := range next {
+		if errno := store(s); errno != 0 {
+			t.Fatalf("%s got the errno %d", s.Subject, errno)
+		}
+	}
+	c.expectSpec(t, web, "started")
 }
