@@ -1,8 +1,6 @@
 package deploy
 
 import (
-	"context"
-	"errors"
 	"fmt"
 
 	"colloid.net/cli/client"
@@ -18,65 +16,30 @@ func rolloutKey(key, field string) string {
 	return "rollout." + name + "." + field
 }
 
-// ShowRollout prints the versions of a workload's replicas. With wait, it first waits until the rollout is over.
-func ShowRollout(ctx context.Context, a *client.App, s *client.Session, name string, format client.OutputFormat, wait bool) error {
-	key, err := s.FullKey(name)
+// ShowRollout prints the versions of a workload's replicas. Its error has the exit status for that state.
+func ShowRollout(s *client.Session, key string, format client.OutputFormat) error {
+	status, err := s.Status()
 	if err != nil {
 		return err
 	}
 
-	transfers := newTransfers(a, 0)
-	defer transfers.Clear()
-
-	last := ""
-	isConfirmed := false // by a peer, since the rollout was last seen in progress
-	var w *api.WorkloadStatus
-	err = s.Await(ctx, func() (bool, error) {
-		status, err := s.Status()
-		if err != nil {
-			return false, err
-		}
-
-		w = client.FindWorkload(status, key)
-		if w == nil {
-			return false, s.UnknownWorkload(key)
-		}
-		if format != client.FormatJSON {
-			w.Reason = client.WithHostNames(status, w.Reason)
-			for i := range w.Instances {
-				w.Instances[i].Cell = client.WithHostNames(status, w.Instances[i].Cell)
-			}
-		}
-
-		code := rolloutExit(w, wait)
-		if line := rolloutLine(w); wait && line != last && format != client.FormatJSON {
-			a.Talk("%s", line)
-			last = line
-		}
-
-		needsConfirmation := wait && code == exit.OK && !isConfirmed
-		isOver := !wait || code != exit.Failed
-		if isOver && !needsConfirmation {
-			transfers.Clear()
-			return true, printRollout(a, w, format, code)
-		}
-		if format != client.FormatJSON {
-			transfers.follow(ctx, s, status, []string{client.NameOf(key)})
-		}
-
-		// A peer may know a later revision, so the status is read again after it has answered.
-		isConfirmed = false
-		if needsConfirmation {
-			peers, err := s.CatchUp()
-			isConfirmed = err == nil && peers.Confirms()
-		}
-		return false, nil
-	})
-	if w != nil && ctx.Err() != nil && errors.Is(err, ctx.Err()) {
-		transfers.Clear()
-		return printRollout(a, w, format, exit.Failed)
+	w := client.FindWorkload(status, key)
+	if w == nil {
+		return s.UnknownWorkload(key)
 	}
-	return err
+
+	code := rolloutExit(w, beforeSettling)
+	if code == exit.OK && w.Replicas > 0 && isUnanswered(status, w) {
+		code, w.Reason = exit.NeedsOperator, "but a route has not worked since this release"
+	}
+
+	if format != client.FormatJSON {
+		w.Reason = client.WithHostNames(status, w.Reason)
+		for i := range w.Instances {
+			w.Instances[i].Cell = client.WithHostNames(status, w.Instances[i].Cell)
+		}
+	}
+	return printRollout(s.App, w, format, code)
 }
 
 // WorkloadStatus returns the status of one workload.
@@ -95,8 +58,11 @@ func WorkloadStatus(s *client.Session, key string) (*api.WorkloadStatus, error) 
 	return nil, exit.Errorf(exit.Failed, "%s: not found\n  List the workloads with `colloid ps`.", client.NameOf(key))
 }
 
-// afterSettling is a value for the settled argument of rolloutExit.
-const afterSettling = true
+// Values for the settled argument of rolloutExit.
+const (
+	beforeSettling = false
+	afterSettling  = true
+)
 
 // rolloutExit returns the exit status for a workload's state: exit.Failed while the rollout is in progress.
 func rolloutExit(w *api.WorkloadStatus, settled bool) int {

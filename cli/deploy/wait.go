@@ -102,9 +102,28 @@ func isComplete(w *api.WorkloadStatus) bool {
 	return (kind != workload.KindJob || w.Replicas == 0) && rolloutExit(w, afterSettling) == exit.OK
 }
 
-// For implements --wait for the given workloads, whichever revisions they have.
+// For implements --wait for the revisions that some workloads have now. They must serve as those of a new release must.
 func (f WaitFlags) For(ctx context.Context, s *client.Session, keys []string) error {
-	return (&waiter{WaitFlags: f, session: s, keys: keys}).run(ctx)
+	w := &waiter{WaitFlags: f, session: s, keys: keys}
+	if !f.Enabled {
+		return w.run(ctx)
+	}
+
+	release := map[string]*workload.Spec{}
+	for _, key := range keys {
+		spec, _, err := storedSpec(s, key)
+		if err != nil {
+			return err
+		}
+		if spec != nil && spec.Replicas > 0 {
+			release[key] = spec
+		}
+	}
+
+	if len(release) > 0 { // a stop does not depend on the rest of its project
+		w.release = release
+	}
+	return w.run(ctx)
 }
 
 const (
@@ -122,7 +141,7 @@ type waiter struct {
 	WaitFlags
 	session *client.Session
 	keys    []string
-	// release holds the revisions to wait for, by key. If it is nil, any will do, and routes are not checked.
+	// release holds the revisions to wait for, by key. It is nil for a stop, which checks no routes.
 	release map[string]*workload.Spec
 
 	start     time.Time
@@ -379,14 +398,6 @@ func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line stri
 }
 
 // AwaitServing waits like "colloid apply --wait" for the revisions that the workloads have now.
-func AwaitServing(ctx context.Context, s *client.Session, keys []string, timeout time.Duration) (err error) {
-	w := &waiter{WaitFlags: WaitFlags{Enabled: true, Timeout: timeout}, session: s, keys: keys, release: map[string]*workload.Spec{}}
-	for _, key := range keys {
-		w.release[key], _, err = storedSpec(s, key)
-		if err != nil {
-			return err
-		}
-	}
-
-	return w.run(ctx)
+func AwaitServing(ctx context.Context, s *client.Session, keys []string, timeout time.Duration) error {
+	return WaitFlags{Enabled: true, Timeout: timeout}.For(ctx, s, keys)
 }

@@ -1,7 +1,6 @@
 package workloads
 
 import (
-	"context"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,7 +23,7 @@ func RolloutStatusCommand(a *client.App) *cobra.Command {
 		Short: "Show the progress of a rollout",
 		Long: `Shows the version that each replica runs. Exits with status 0 if all replicas are ready at the desired version or
 have completed, 1 if the rollout is in progress, and 3 if it has failed or the workload is in conflict. --wait waits
-until the rollout fails or all replicas have completed or been ready for min_ready.`,
+as "colloid up --wait" does, also for the routes, and has the same exit statuses.`,
 		Example:           "  colloid releases status web --wait --timeout 5m",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
@@ -36,14 +35,26 @@ until the rollout fails or all replicas have completed or been ready for min_rea
 			ctx, stop := a.Out.While(command.Context())
 			defer stop()
 
-			if timeout > 0 {
-				var cancel context.CancelFunc
-				ctx, cancel = context.WithTimeout(ctx, timeout)
-				defer cancel()
-			}
-
 			return a.With(func(s *client.Session) error {
-				return s.Each(arguments[0], func(key string) error { return deploy.ShowRollout(ctx, a, s, key, format, wait) })
+				show := func() error {
+					return s.Each(arguments[0], func(key string) error { return deploy.ShowRollout(s, key, format) })
+				}
+				if !wait {
+					return show()
+				}
+
+				keys, err := s.Keys(arguments[0])
+				if err != nil {
+					return err
+				}
+
+				// Standard output has only the versions. The wait alone decides the exit status.
+				versions := a.Output
+				a.Output = a.Errors
+				err = deploy.AwaitServing(ctx, s, keys, timeout)
+				a.Output = versions
+				_ = show()
+				return err
 			})
 		},
 	}

@@ -90,6 +90,26 @@ func TestWaitNeedsAProbeThatSucceeds(t *testing.T) {
 	}
 }
 
+func TestEveryWaitFailsAtASiteThatAnswersOnlyErrors(t *testing.T) {
+	d := clitest.New(t)
+	d.Run("spread web { image a; update deadline=1s }", "apply", "-f", "-")
+	d.ReportWeb("ok", func(w *api.WorkloadStatus) { w.Good = true })
+	d.Status.Ingress = &api.Ingress{
+		Edges: []api.Edge{{Cell: clitest.LocalCell, Up: true, HTTP: []string{"[::]:80"}}},
+		Routes: []api.Route{{
+			Host: "shop.test", Workload: "web", TLS: "none", Probe: &api.RouteProbe{State: api.ProbeFailing, Failure: "status 500"},
+			Edges: map[string]api.RouteReport{clitest.LocalCell: {States: map[string]string{"a": api.EndpointRouting}}},
+		}},
+	}
+
+	testenv.Full(t) // each wait lasts until the deadline
+	for _, command := range []string{"releases status web", "releases status web --wait", "restart web --wait", "scale web 3 --wait"} {
+		if r := d.Run("", strings.Fields(command)...); r.Exit != exit.NeedsOperator {
+			t.Errorf("%s: %+v", command, r)
+		}
+	}
+}
+
 func TestWaitChecksRoutesAtTheEdges(t *testing.T) {
 	routing := map[string]string{"a": api.EndpointRouting}
 	valid := time.Now().Add(time.Hour)
