@@ -71,6 +71,7 @@ type instance struct {
 	shim        procfs.Process
 	exitCode    int
 	restarts    uint32
+	failures    uint32 // exits that count towards the restart limit
 	startedUnix uint64 // see runnerpb.Instance
 	reason      string
 
@@ -99,6 +100,7 @@ type instance struct {
 	launchError  string                // error from the last launch, or ""
 	forcedReason string                // why this run is being ended by force, or ""; see forceRestart
 	hasTimedOut  bool                  // that reason is the time limit of a job
+	fillsDisk    bool                  // that reason is its files; see layerWatch
 
 	client *jobClient // see Supervisor.clientOf
 
@@ -150,6 +152,7 @@ func (i *instance) record() record.Record {
 		r.Add("own_port", fmt.Sprintf("%d:%d", declared, i.ownPorts[declared]))
 	}
 
+	r.SetUint("failures", uint64(i.failures))
 	r.SetUint("oom_kills", uint64(i.oomKills))
 	return r
 }
@@ -173,7 +176,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 		exitCode: int(r.Int("exit")), reason: r.Get("reason"), restarts: uint32(r.Uint("restarts")),
 		delay: time.Duration(r.Int("delay")), next: time.Duration(r.Int("next")),
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
-		oomKills: uint32(r.Uint("oom_kills")),
+		oomKills: uint32(r.Uint("oom_kills")), failures: uint32(r.Uint("failures")),
 	}
 
 	for _, text := range r["route_port"] {

@@ -207,7 +207,7 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 		Groups: s.options.Groups, Group: i.group, Cell: i.cell, CheckCleanup: s.checkCleanup,
 		Config: shim.Config{
 			Directory: i.directory, LogRate: s.policy.LogRate, Environment: environment(i),
-			OOMScore: oomScore(i.spec, s.total.MemoryMiB),
+			OOMScore: oomScore(i.spec, s.total.MemoryMiB), DiscardsOutput: i.spec.DiscardsOutput,
 		},
 	}
 }

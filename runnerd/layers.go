@@ -18,21 +18,30 @@ import (
 )
 
 const (
-	// layerInterval is how often the free space is checked.
+	// layerInterval is how often the free space is checked, unless a writer could use it up sooner.
 	layerInterval = time.Second
+	// These are the shortest intervals while the free space stays, and while it shrinks.
+	layerIdleIntervalMin = 100 * time.Millisecond
+	layerBusyIntervalMin = 5 * time.Millisecond
+	// fastWriter is the speed, in bytes per second, with which an idle container is assumed to begin writing.
+	fastWriter = 1 << 30
+
 	// layerBaseline is how often the writable layers are measured while there is space.
 	layerBaseline = 5 * time.Minute
 	// layerShortBaseline takes its place while the disk is short of space, so that an alarm follows the files.
 	layerShortBaseline = 30 * time.Second
+	// cleaningTime is how long an operator gets to delete files after starting a container that has filled the disk.
+	cleaningTime = 5 * time.Minute
 )
 
 // layerWatch stops a container that is filling the disk through its writable layer, which the kernel cannot limit without
-// project quotas. Stopping it discards the layer. Before that, it names the container whose files cost the volumes their snapshots.
-// It runs on a goroutine of its own.
+// project quotas. It does so before the volumes lose their space, because a kept layer stays. Before that, it names the container
+// with the most files. It runs on a goroutine of its own.
 type layerWatch struct {
 	s        *Supervisor
 	baseline layerSizes
 	last     layerSizes
+	stopped  string // the kept layer of the container that was stopped last
 }
 
 // containerRun identifies one run of a container. Each has a new layer, unless the layer is kept.
@@ -45,9 +54,15 @@ type containerRun struct {
 // layerSizes is one measurement.
 type layerSizes struct {
 	at    time.Time
+	took  time.Duration
 	space image.Space
 	sizes map[containerRun]uint64
 	kept  map[string]uint64 // all kept layers by directory, also those of stopped containers
+
+	// lead is the space that the present writers will take before the next measurement has ended.
+	lead uint64
+	// cleaning is the run in which an operator is probably deleting files.
+	cleaning containerRun
 
 	largest fileHolder
 }
@@ -64,51 +79,88 @@ type fileHolder struct {
 func (h fileHolder) size() uint64 { return h.layer + h.anonymous }
 
 func (w *layerWatch) run() {
+	var free uint64
+	var at time.Time
 	for {
-		begin := time.Now()
-		w.check()
+		space := w.s.images.Space()
+		speed := float64(free-min(free, space.Free)) / time.Since(at).Seconds()
+		free, at = space.Free, time.Now()
+		w.check(space, uint64(2*speed*w.last.took.Seconds()))
+
 		select {
 		case <-w.s.quit:
 			return
-		case <-time.After(max(layerInterval, 10*time.Since(begin))): // measuring large layers is slow
+		case <-time.After(checkInterval(space, speed)):
 		}
 	}
 }
 
-// isNearlyFull leaves some space above the floor for the time that it takes to notice a writer.
-func isNearlyFull(space image.Space) bool { return space.Free < 2*space.Floor }
+// checkInterval returns how long the next check can wait if the disk is losing speed bytes per second.
+func checkInterval(space image.Space, speed float64) time.Duration {
+	if space.Total == 0 { // it is unknown
+		return layerInterval
+	}
 
-// check restarts the container that is filling the disk, if there is one. While the disk has space, it only renews the
+	room := float64(space.Free - min(space.Free, stopFloor(space)))
+	if room == 0 {
+		room = float64(space.Free)
+	}
+
+	seconds := max(room/fastWriter, layerIdleIntervalMin.Seconds())
+	if speed > 0 {
+		seconds = min(seconds, max(room/speed/2, layerBusyIntervalMin.Seconds()))
+	}
+	return time.Duration(min(seconds, layerInterval.Seconds()) * float64(time.Second))
+}
+
+// volumesFloor returns the free space at which the volumes have none left.
+func volumesFloor(space image.Space) uint64 { return uint64(diskbudget.History.Of(int64(space.Total))) }
+
+// spaceStep returns the least loss of space that tells who is filling the disk.
+func spaceStep(space image.Space) uint64 {
+	return (uint64(diskbudget.Logs.Of(int64(space.Total))) - volumesFloor(space)) / 4
+}
+
+// stopFloor returns the free space below which a growing container is stopped. Unused images and old logs have gone by then.
+func stopFloor(space image.Space) uint64 { return volumesFloor(space) + 3*spaceStep(space) }
+
+func (m *layerSizes) isNearlyFull() bool { return m.space.Free < stopFloor(m.space)+m.lead }
+
+// endangersHost leaves some space above the daemons' own floor for the time that it takes to notice a writer.
+func endangersHost(space image.Space) bool { return space.Free < 2*space.Floor }
+
+// isDue reports whether the layers must be measured again. next has only the free space.
+func (w *layerWatch) isDue(next *layerSizes) bool {
+	if next.isNearlyFull() && next.space.Free+spaceStep(next.space) <= w.last.space.Free {
+		return true
+	}
+	if time.Since(w.last.at) < max(layerInterval, 10*w.last.took) {
+		return false // measuring large layers is slow
+	}
+
+	return endangersHost(next.space) || time.Since(w.last.at) > layerBaseline || w.last.isOutdated(next.space)
+}
+
+// check stops the container that is filling the disk, if there is one. While the disk has space, it only renews the
 // baseline against which growth is measured.
-func (w *layerWatch) check() {
-	space := w.s.images.Space()
-	isBaselineCurrent := time.Since(w.baseline.at) < layerBaseline && !isNearlyFull(w.baseline.space)
-	if !isNearlyFull(space) && isBaselineCurrent && !w.last.isOutdated(space) {
+func (w *layerWatch) check(space image.Space, lead uint64) {
+	if !w.isDue(&layerSizes{space: space, lead: lead}) {
 		return
 	}
 
 	now := w.measure(space)
-	w.last = now
-	w.s.post(func() { w.s.fileAlarms = now.alarms() })
-
+	now.lead = lead
 	culprit, found, isSettled := findCulprit(&w.baseline, &now)
+	if found {
+		w.stop(culprit)
+		now = w.measure(w.s.images.Space()) // what it has written meanwhile must not count against its next run
+	}
+
+	w.last = now
 	if isSettled {
 		w.baseline = now
 	}
-	if !found {
-		return
-	}
-
-	w.s.report(culprit.id, culprit.epoch, func(i *instance) {
-		w.s.forceRestart(i, "stopped because the disk was nearly full and it kept writing outside its volumes")
-		if culprit.kept != "" {
-			w.s.containers.Kept.Discard(i.directory, culprit.kept)
-		}
-		w.s.diskFillers[i.key] = time.Now()
-
-		run := w.s.runOf(i)
-		go run.Kill() // it would go on writing during a grace period
-	})
+	w.s.post(func() { w.s.fileAlarms = now.alarms() })
 }
 
 // isShort reports whether a disk is approaching the floor at which volumes lose snapshots.
@@ -150,7 +202,7 @@ func (m *layerSizes) alarms() []api.Alarm {
 	return []api.Alarm{api.AlarmWorkloadFillingDisk.Warning(text, hint).ForWorkload(m.largest.key).ForItem("files")}
 }
 
-// diskFillers has the time at which each workload was last killed for filling the disk, by key.
+// diskFillers has the time at which each workload without a kept layer was last killed for filling the disk, by key.
 type diskFillers map[string]time.Time
 
 // alarms returns an alarm for each recent kill, and forgets the others.
@@ -173,6 +225,7 @@ type measuredContainer struct {
 	run     containerRun
 	volumes string // the directory of its anonymous volumes, or ""
 	group   cgroup.Group
+	isNew   bool // it has run for less than cleaningTime
 	mayKill bool // it is running without a disk limit, and is not being stopped
 }
 
@@ -193,6 +246,7 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 				run:        containerRun{id, i.epoch, kept.Layer(i.key, id.Slot, i.spec)},
 				volumes:    kept.Volumes(i.key, id.Slot, i.spec),
 				group:      w.s.options.Groups.Path(i.group),
+				isNew:      i.phase == phaseRunning && i.process.Age() < cleaningTime,
 				mayKill:    i.phase == phaseRunning && i.spec.DiskMiB == 0 && i.forcedReason == "",
 			})
 		}
@@ -211,6 +265,9 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 			c.layer = max(c.layer, w.s.images.LayerSize(c.run.id.String(), space)) + deleted
 			now.sizes[c.run] = c.layer
 		}
+		if c.isNew && c.run.kept != "" && c.run.kept == w.stopped {
+			now.cleaning = c.run
+		}
 
 		if c.volumes != "" {
 			c.anonymous = image.KeptLayerSize(c.volumes, space) + deletedInVolumes
@@ -220,6 +277,7 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 		}
 	}
 
+	now.took = time.Since(now.at)
 	return now
 }
 
@@ -242,9 +300,9 @@ func (w *layerWatch) largestStopped(layers map[string]uint64, space image.Space)
 
 // findCulprit returns the container whose layer has grown most between two measurements, if the disk is nearly full and
 // the layers took at least half of the space that was lost. A pull or a volume that fills the disk thus stops nothing.
-// isSettled is false while the disk is nearly full, but too little has changed to tell why.
+// isSettled is false while the disk is nearly full, but too little has changed to decide.
 func findCulprit(before, now *layerSizes) (culprit containerRun, found, isSettled bool) {
-	if before.at.IsZero() || !isNearlyFull(now.space) {
+	if before.at.IsZero() || !now.isNearlyFull() {
 		return culprit, false, true
 	}
 
@@ -257,10 +315,18 @@ func findCulprit(before, now *layerSizes) (culprit containerRun, found, isSettle
 		}
 	}
 
-	lost := before.space.Free - min(before.space.Free, now.space.Free)
-	if max(lost, total) < now.space.Floor/4 {
+	space := now.space
+	lost := before.space.Free - min(before.space.Free, space.Free)
+	if max(lost, total) < spaceStep(space) {
 		return culprit, false, false
 	}
+	if total < lost/2 || total == 0 {
+		return culprit, false, true
+	}
 
-	return culprit, total >= lost/2 && total > 0, true
+	// A stop gains the volumes nothing if other files have taken their space. The daemons still need the rest of the disk.
+	protectsVolumes := space.Free+now.sizes[culprit] > volumesFloor(space) && culprit != now.cleaning
+	protectsHost := endangersHost(space) && total >= space.Floor/4
+	found = protectsVolumes || protectsHost
+	return culprit, found, found
 }

@@ -1,6 +1,8 @@
 package runnerd
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -9,7 +11,7 @@ import (
 
 func TestOnlyAGrowingLayerIsBlamedForAFullDisk(t *testing.T) {
 	measurement := func(freeMiB uint64, layersMiB ...uint64) *layerSizes {
-		m := &layerSizes{at: time.Now(), space: image.Space{Free: freeMiB << 20, Floor: 1 << 30}, sizes: map[containerRun]uint64{}}
+		m := &layerSizes{at: time.Now(), space: image.Space{Free: freeMiB << 20, Total: 20 << 30, Floor: 1 << 30}, sizes: map[containerRun]uint64{}}
 		for i, size := range layersMiB {
 			m.sizes[containerRun{epoch: i + 1}] = size << 20
 		}
@@ -24,6 +26,9 @@ func TestOnlyAGrowingLayerIsBlamedForAFullDisk(t *testing.T) {
 		"a new writer beside it":           {measurement(3000, 2200), measurement(0, 2200, 3000), 2},
 		"several small layers":             {measurement(2300, 900, 900, 900), measurement(1900, 1030, 1040, 1030), 2},
 		"a trickle on a full disk":         {measurement(1000, 2200), measurement(999, 2201), 0},
+		"a log before volumes lose space":  {measurement(2620, 9000), measurement(2560, 9060), 1},
+		"a small writer after they have":   {measurement(2200, 10), measurement(2100, 110), 0},
+		"the same writer near the end":     {measurement(1000, 10), measurement(700, 310), 1},
 		"enough space":                     {measurement(9000, 0), measurement(3000, 6000), 0},
 	} {
 		culprit, found, _ := findCulprit(c.before, c.now)
@@ -34,10 +39,10 @@ func TestOnlyAGrowingLayerIsBlamedForAFullDisk(t *testing.T) {
 }
 
 func TestKeptLayerHasNotGrownByARestart(t *testing.T) {
-	before := layerSizes{at: time.Now(), space: image.Space{Free: 1000, Floor: 100}, kept: map[string]uint64{"layer": 900}}
-	now := layerSizes{space: image.Space{Free: 100, Floor: 100}, sizes: map[containerRun]uint64{{epoch: 2, kept: "layer"}: 900}}
+	before := layerSizes{at: time.Now(), space: image.Space{Free: 1000, Total: 2000, Floor: 100}, kept: map[string]uint64{"layer": 900}}
+	now := layerSizes{space: image.Space{Free: 100, Total: 2000, Floor: 100}, sizes: map[containerRun]uint64{{epoch: 2, kept: "layer"}: 900}}
 	if _, found, _ := findCulprit(&before, &now); found {
-		t.Error("a container that has written nothing would lose its files")
+		t.Error("a container that has written nothing would be stopped")
 	}
 }
 
@@ -56,5 +61,34 @@ func TestAlarmNamesAContainerWhoseFilesMakeTheDifference(t *testing.T) {
 		if alarms := m.alarms(); (len(alarms) > 0) != c.want {
 			t.Errorf("%s: got %v", name, alarms)
 		}
+	}
+}
+
+func TestAnOperatorGetsTimeToDeleteFiles(t *testing.T) {
+	run, space := containerRun{epoch: 2, kept: "layer"}, image.Space{Free: 2550, Total: 20000, Floor: 1000}
+	before := layerSizes{at: time.Now(), space: space, kept: map[string]uint64{"layer": 9000}}
+	for written, want := range map[uint64]bool{100: false, 1000: true} {
+		now := layerSizes{space: space, sizes: map[containerRun]uint64{run: 9000 + written}, cleaning: run}
+		now.space.Free -= written
+		if _, found, _ := findCulprit(&before, &now); found != want {
+			t.Errorf("after %d bytes: stopped %t", written, found)
+		}
+	}
+}
+
+func TestLargestFilesAreNamedByTheirPathsInTheContainer(t *testing.T) {
+	layer := t.TempDir()
+	for name, mebibytes := range map[string]int{"a": 1, "var/log/app.log": 4, "var/b": 2, "tmp/c": 3, "small": 0} {
+		path := filepath.Join(layer, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, make([]byte, mebibytes<<20), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if got, want := largestFiles(layer), "/var/log/app.log (4 MiB), /tmp/c (3 MiB), /var/b (2 MiB)"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -1,6 +1,7 @@
 package runnerd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -48,6 +49,7 @@ type portRequest struct {
 
 	proxyPorts    []workload.Port // see workload.Spec.ProxyPorts
 	proxyProtocol bool
+	isDirect      bool
 }
 
 // open takes over the ports of the previous runnerd, so that they stay published until meshd sends its list.
@@ -61,7 +63,11 @@ func (p *publisher) open(s *Supervisor) {
 	p.applied = s.options.Network.Publication()
 	p.hasNetwork = p.applied.IsEnabled
 	for _, port := range p.applied.SortedPorts() {
-		p.requests = append(p.requests, portRequest{key: p.applied.Ports[port], ports: []workload.Port{port}})
+		r := portRequest{key: p.applied.Ports[port], ports: []workload.Port{port}}
+		if p.applied.EdgeHolds[port] {
+			r.proxyPorts, r.isDirect = r.ports, true
+		}
+		p.requests = append(p.requests, r)
 	}
 }
 
@@ -85,7 +91,7 @@ func (p *publisher) receive(m *runnerpb.Publish) error {
 	for _, w := range p.receiving {
 		spec, err := workload.Decode(w.Spec)
 		if _, name, _ := workload.SplitKey(w.Key); err == nil && workload.ValidName(name) {
-			p.requests = append(p.requests, portRequest{w.Key, w.Spec, spec.ClusterPorts(), spec.ProxyPorts(), spec.ProxyProtocol})
+			p.requests = append(p.requests, portRequest{w.Key, w.Spec, spec.ClusterPorts(), spec.ProxyPorts(), spec.ProxyProtocol, spec.IsDirectProxy()})
 		}
 	}
 
@@ -169,16 +175,8 @@ func (p *publisher) admit() (next podnet.Publication, refusals []api.Alarm) {
 	for _, r := range p.requests {
 		var refusal *podnet.SkippedPort
 		for _, port := range r.ports {
-			if slices.ContainsFunc(r.proxyPorts, port.Collides) && slices.ContainsFunc(p.s.network.edgePorts, port.Collides) {
-				continue // the edge passes its clients on
-			}
-
-			port.Container = 0 // bpfd knows it, and a change must not close the port
-			hint, cause := p.check(r, port, len(next.Ports))
-			if cause == nil {
-				next.Ports[port] = r.key
-			} else if refusal == nil {
-				refusal = &podnet.SkippedPort{Port: port, Workload: r.key, Cause: cause, Hint: hint}
+			if skipped := p.admitPort(&next, r, port); refusal == nil {
+				refusal = skipped
 			}
 		}
 
@@ -188,6 +186,34 @@ func (p *publisher) admit() (next podnet.Publication, refusals []api.Alarm) {
 	}
 
 	return next, refusals
+}
+
+// admitPort adds one port of a request to a publication, or returns the reason not to.
+func (p *publisher) admitPort(next *podnet.Publication, r portRequest, port workload.Port) *podnet.SkippedPort {
+	port.Container = 0 // bpfd knows it, and a change must not close the port
+
+	var listeners []workload.Port
+	if slices.ContainsFunc(r.proxyPorts, port.Collides) {
+		listeners = slices.DeleteFunc(slices.Clone(p.s.network.edgePorts), func(l workload.Port) bool { return !port.Collides(l) })
+	}
+	if len(listeners) > 0 && !r.isDirect {
+		return nil // the edge passes its clients on
+	}
+
+	if hint, cause := p.check(r, port, len(next.Ports)); cause != nil {
+		return &podnet.SkippedPort{Port: port, Workload: r.key, Cause: cause, Hint: hint}
+	}
+	if len(listeners) == 0 {
+		next.Ports[port] = r.key
+	}
+
+	// A direct proxy gets the edge's clients. Another program may have the port on the host's other addresses.
+	for _, listener := range listeners {
+		taken := port
+		taken.Address = cmp.Or(listener.Address, port.Address)
+		next.PublishAtEdge(taken, r.key)
+	}
+	return nil
 }
 
 // check returns the remedy and the cause if a port may not be published in addition to count others.
@@ -203,7 +229,7 @@ func (p *publisher) check(r portRequest, port workload.Port, count int) (hint st
 	case port.Host < s.policy.PortMin && (isPolicyValid || !isPublished):
 		return "To allow the port, " + policy.Advice("port_min %d", port.Host) + ".",
 			fmt.Errorf("the port is below port_min %d", s.policy.PortMin)
-	case slices.ContainsFunc(s.network.edgePorts, port.Collides):
+	case slices.ContainsFunc(s.network.edgePorts, port.Collides) && !slices.ContainsFunc(r.proxyPorts, port.Collides):
 		return "Choose another port, or use an ingress route. " +
 				"A workload can share only ports 80 and 443 with the edge, and only without an address.",
 			errors.New("the edge listens on it")

@@ -149,7 +149,47 @@ func TestLogRateDropsAndCounts(t *testing.T) {
 		text, _ := os.ReadFile(h.instanceFile(id, "log"))
 		return strings.Contains(string(text), "bytes of output dropped")
 	})
-	if n := size(h.instanceFile(id, "log")); n > 3<<20 {
+
+	// The burst has filled three files, and 2 MiB of this one.
+	if n := size(h.instanceFile(id, "log")); n > 5<<20 {
 		t.Fatalf("%d bytes were kept at 64 KiB a second", n)
 	}
+}
+
+func TestOutputCanBeDiscarded(t *testing.T) {
+	h := newHost(t)
+	client := runnerdtest.Attach(t, h.open())
+	for _, discards := range []bool{false, true} {
+		spec := runnerdtest.Spec(h.binary, "burst")
+		spec.Restart, spec.DiscardsOutput = workload.RestartNever, discards
+		id := client.Start("spread.burst", 0, spec)
+		client.Await(id, exited)
+
+		want := map[bool]int64{false: 3000000, true: 0}[discards]
+		if got := size(h.instanceFile(id, "log")); got != want {
+			t.Errorf("with discard_output %t, the log has %d bytes, want %d", discards, got, want)
+		}
+	}
+}
+
+func TestAServiceGivesUpAtItsRestartLimit(t *testing.T) {
+	h := newHost(t)
+	h.timing.BackoffFirst = 10 * time.Millisecond
+	s := h.open()
+	client := runnerdtest.Attach(t, s)
+
+	spec := runnerdtest.Spec(h.binary, "exit", "x", "y")
+	spec.Restart, spec.RestartLimit = workload.RestartOnFailure, 2
+	id := client.Start("spread.task", 0, spec)
+	if i := client.Await(id, exited); i.Restarts != 2 || i.ExitCode != 1 || !strings.HasPrefix(i.Reason, "gave up after 3 runs") {
+		t.Fatalf("%v", i)
+	}
+
+	// A dependency returns, while a new runnerd is in charge.
+	s.Close()
+	client = runnerdtest.Attach(t, h.open())
+	start := runnerdtest.StartOf(t, "spread.task", 0, spec)
+	start.ResetBackoff = true
+	client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: start}})
+	client.Until("three more runs", func() bool { return client.Locked(id).GetState() == exited && client.Locked(id).Restarts == 5 })
 }

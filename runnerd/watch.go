@@ -2,6 +2,7 @@ package runnerd
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"path/filepath"
 	"slices"
@@ -177,7 +178,9 @@ func (s *Supervisor) configureLog(id InstanceID, config *shim.Config) {
 	config.LogRate = policy.LogRateDefault
 	s.do(func() {
 		config.LogRate = s.policy.LogRate
-		config.Journal = journalFields(s.policy, s.instances[id])
+		i := s.instances[id]
+		config.Journal = journalFields(s.policy, i)
+		config.DiscardsOutput = i != nil && i.spec.DiscardsOutput
 	})
 }
 
@@ -339,6 +342,23 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 		reason += i.likelyCauses()
 	}
 
+	// A restart would go on filling the disk, and only an operator knows which files may go.
+	if i.fillsDisk {
+		i.exitCode = workload.ExitFilledDisk
+		s.enter(i, phaseExited, reason)
+		return
+	}
+
+	// Only the program's own failures count. A launch that fails says more about the host.
+	if code > 0 && !isForced && i.spec.RestartLimit > 0 {
+		i.failures++
+	}
+
+	givesUp := i.failures > uint32(i.spec.RestartLimit)
+	if givesUp {
+		reason = fmt.Sprintf("gave up after %d runs: %s", i.failures, reason)
+	}
+
 	// A job that has timed out is not retried, because that could hold up the next scheduled run for good.
 	hasTimedOut := i.hasTimedOut
 	i.hasTimedOut = false
@@ -346,7 +366,7 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 		i.exitCode = workload.ExitTimedOut
 	}
 
-	if hasTimedOut || isFinal(i.spec, code, isForced) {
+	if givesUp || hasTimedOut || isFinal(i.spec, code, isForced) {
 		if isForced && i.exitCode == 0 {
 			i.exitCode = 128 + int(unix.SIGTERM) // as if the signal had killed it, because 0 would mean that the job completed
 		}
@@ -411,10 +431,22 @@ func (s *Supervisor) waitForNext(i *instance, reason string) {
 	})
 }
 
-// resetBackoff launches a waiting instance now, and gives its next exit the shortest delay.
+// resetBackoff launches a waiting instance now, and gives its next exit the shortest delay. A service with a restart limit gets
+// all its restarts again, even if it has given up.
 func (s *Supervisor) resetBackoff(i *instance) {
 	i.delay = 0
-	if i.phase == phaseWaiting {
+	if !i.spec.Job && i.failures > 0 {
+		i.failures = 0
+		s.write(i)
+	}
+
+	hasGivenUp := i.phase == phaseExited && i.spec.GivesUp(int32(i.exitCode))
+	if hasGivenUp {
+		i.restarts++
+		i.reason = "starting again, because a service that it needs has returned"
+	}
+
+	if i.phase == phaseWaiting || hasGivenUp {
 		i.next = procfs.BootTime()
 		s.waitForNext(i, i.reason)
 	}

@@ -3,8 +3,10 @@ package compose
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -17,6 +19,7 @@ import (
 const healthDefault = types.Duration(30 * time.Second)
 
 func (s *service) translate() {
+	s.logging()
 	s.project.checkKeys("service "+s.Name, "", withoutTraefik(s.ServiceConfig), serviceSupport)
 	s.Deploy = cmp.Or(s.Deploy, &types.DeployConfig{})
 	s.put("name", "project", slices.Compact([]string{s.project.Name, s.project.Spelling})...)
@@ -117,10 +120,6 @@ var conditions = map[string]workload.Condition{
 
 func (s *service) lifecycle() {
 	policy, attempts, _ := strings.Cut(cmp.Or(orZero(s.Deploy.RestartPolicy).Condition, s.Restart), ":")
-	if attempts != "" {
-		s.warn("restart", "the limit has no effect: %s", restartsBackOff)
-	}
-
 	policy = cmp.Or(map[string]string{"no": "never", "none": "never", "any": "always", "unless-stopped": "always"}[policy],
 		policy)
 	s.job = strings.HasSuffix(s.Deploy.Mode, "-job") || s.native()["schedule"] != nil
@@ -133,7 +132,7 @@ func (s *service) lifecycle() {
 		policy = "on-failure"
 	}
 
-	s.putIf(policy != "" && (policy != "always" || s.job), "restart", "restart", policy)
+	s.putIf(policy != "" && (policy != "always" || s.job), "restart", "restart", policy+s.restartLimit(policy, attempts))
 	for _, name := range sorted(s.DependsOn) {
 		_, enabled := s.project.model.Services[name]
 		config := s.DependsOn[name]
@@ -143,6 +142,33 @@ func (s *service) lifecycle() {
 
 	s.putIf(s.StopSignal != "", "stop_signal", "stop_signal", s.StopSignal)
 	s.putIf(s.StopGracePeriod != nil, "stop_grace_period", "stop_grace", seconds(max(orZero(s.StopGracePeriod), 1)))
+}
+
+// restartLimit returns the suffix of a restart policy, such as ":3". attempts is what follows the colon in the key restart.
+func (s *service) restartLimit(policy, attempts string) string {
+	key := "restart"
+	if maximum := orZero(s.Deploy.RestartPolicy).MaxAttempts; maximum != nil {
+		key, attempts = "deploy.restart_policy.max_attempts", fmt.Sprint(*maximum)
+	}
+
+	limit, err := strconv.ParseUint(cmp.Or(attempts, "0"), 10, 64)
+	switch {
+	case err != nil:
+		s.fail(key, "%q is not a number of restarts; write it as in on-failure:3", attempts)
+	case limit > 0 && policy != "on-failure":
+		s.warn(key, "the limit has no effect: only on-failure counts restarts")
+	case limit > 0: // under Docker too, 0 means no limit
+		return fmt.Sprint(":", min(limit, math.MaxUint16))
+	}
+	return ""
+}
+
+// logging translates the driver none. It leaves any other for checkKeys to report.
+func (s *service) logging() {
+	if orZero(s.Logging).Driver == "none" {
+		s.put("logging", "discard_output", "true")
+		s.Logging = nil
+	}
 }
 
 func (s *service) placement() {

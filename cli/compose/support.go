@@ -35,7 +35,7 @@ var serviceSupport = support{
 		cpu_quota cpu_period mem_limit pids_limit shm_size ulimits user working_dir init read_only cap_add cap_drop sysctls
 		devices security_opt networks.aliases networks.priority volumes.type volumes.source volumes.target volumes.read_only
 		volumes.bind volumes.tmpfs volumes.consistency deploy.mode deploy.replicas deploy.endpoint_mode=vip
-		deploy.restart_policy.condition deploy.placement.constraints deploy.placement.max_replicas_per_node=1
+		deploy.restart_policy.condition deploy.restart_policy.max_attempts deploy.placement.constraints deploy.placement.max_replicas_per_node=1
 		deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids
 		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor deploy.update_config.order
 		deploy.update_config.failure_action=rollback deploy.update_config.failure_action=pause
@@ -58,8 +58,8 @@ var serviceSupport = support{
 
 		"memswap_limit mem_swappiness": "a service with a memory limit gets no swap",
 		"cpu_shares":                   "set `cpus` to limit a service, or `deploy.resources.reservations` to reserve capacity for it",
-		"deploy.restart_policy.delay deploy.restart_policy.max_attempts deploy.restart_policy.window": restartsBackOff,
-		"deploy.rollback_config": "a rollback follows the update_config of the revision that it restores",
+		"deploy.restart_policy.delay deploy.restart_policy.window": restartsBackOff,
+		"deploy.rollback_config":                                   "a rollback follows the update_config of the revision that it restores",
 	},
 	remedies: map[string]string{
 		"privileged":                     "remove `privileged: true`, and list the devices that the service uses under `devices`; or " + useProcess,

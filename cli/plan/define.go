@@ -47,6 +47,8 @@ func (p *planner) define() {
 
 	for _, st := range p.Steps {
 		st.awaitNoData()
+		p.chooseDirect(st)
+		p.settleEdition(st)
 		p.compare(st)
 	}
 }

@@ -59,6 +59,7 @@ const (
 const (
 	CodeUnknownHost   Code = "unknown-host"   // a path's host is not exactly one member
 	CodeRouteTaken    Code = "route-taken"    // two workloads claim one route
+	CodeDirectProxy   Code = "direct-proxy"   // a proxy takes the visitors of a route
 	CodeVIPTaken      Code = "vip-taken"      // two workloads claim one port of a virtual IP
 	CodeVIPTarget     Code = "vip-target"     // a virtual IP leads to an undeclared port
 	CodePortTaken     Code = "port-taken"     // a published port belongs to another workload or to the edge

@@ -59,6 +59,8 @@ var guards = []guard{
 	{code: CodeImportInUse, level: LevelRefuse, concerns: always, check: checkImportsAreIdle},
 	{code: CodeUnknownHost, level: LevelRefuse, concerns: isRedefined, check: checkHostNames, sparesRestores: true},
 	{code: CodeRouteTaken, level: LevelRefuse, concerns: isRedefined, check: checkRoutes},
+	{code: CodeDirectProxy, level: LevelRefuse, concerns: gainsRoute, check: checkOwnDirectProxy, accept: accept.BehindEdge},
+	{code: CodeDirectProxy, level: LevelRefuse, concerns: gainsRoute, check: checkOtherDirectProxy},
 	{code: CodeVIPTaken, level: LevelRefuse, concerns: isRedefined, check: checkVIPs},
 	{code: CodeGroupPort, level: LevelRefuse, concerns: isRedefined, check: checkGroupPorts},
 	{code: CodePortTaken, level: LevelRefuse, concerns: addsPort, check: checkPorts},

@@ -31,7 +31,10 @@ type View struct {
 
 // ownView is the part of a view from which a plan may take values: the workloads that the goal names, the other workloads of
 // their projects, and the users of the volume groups that they name. All other workloads can only cause findings.
-type ownView struct{ View }
+type ownView struct {
+	View
+	hasRoutes bool // see willHaveRoutes; it is the only fact that a plan takes from the other workloads
+}
 
 func (v *View) ownPart(goal Goal) *ownView {
 	names, projects, groups := map[string]bool{}, map[string]bool{}, map[string]bool{}
@@ -45,7 +48,7 @@ func (v *View) ownPart(goal Goal) *ownView {
 		}
 	}
 
-	own := &ownView{*v}
+	own := &ownView{View: *v, hasRoutes: v.willHaveRoutes(goal)}
 	own.Workloads = map[string]Stored{}
 	for key, stored := range v.Workloads {
 		isRelated := func(spec *workload.Spec) bool { return projects[spec.Project] || groups[spec.GroupName(key)] }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
@@ -82,6 +83,7 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 	set.Uint32Var(&f.waitSeconds, "wait-timeout", 0, "like --timeout, in `SECONDS`")
 	set.Bool("quiet-pull", false, "do not list the layers of a download, which is the default")
 	f.move.register(a, command)
+	a.RegisterAccept(command, accept.BehindEdge)
 	command.MarkFlagsMutuallyExclusive("build", "no-build")
 	command.MarkFlagsMutuallyExclusive("wait", "no-start")
 	command.MarkFlagsMutuallyExclusive("wait-timeout", "timeout")

@@ -291,13 +291,14 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ProjectSpelling": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
-		"HasImplicitVolumes": true, "StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true}
+		"HasImplicitVolumes": true, "StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true, "Direct": true}
 
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[Spec]()) {
 		name := field.Name
 		s := full()
 		s.NoFailover, s.Deterministic, s.Capabilities = true, true, 1
 		s.ProxyProtocol = true
+		s.RestartLimit, s.DiscardsOutput, s.Edition, s.Direct = 2, true, 1, true
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
 		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")

@@ -98,7 +98,7 @@ func recordSpecs(t *testing.T, path string) {
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedReplicas: 2}, Generation: 4}}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedEveryCell: true, Down: true}}}).Text = ""
 	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1,
-		State:     State{Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{3}}, MovedImage: MovedImage{Digest: [32]byte{6}}},
+		State:     State{Edition: 1, Direct: true, Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{3}}, MovedImage: MovedImage{Digest: [32]byte{6}}},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("stateful.synchronous", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}}).Text = ""
@@ -134,5 +134,6 @@ var rareSpecs = []string{
 	`stateful tv { image a; project tv; volume config /config subpath=a; dropped SYS_ADMIN; mount /nas/tv /tv share=/nas }`,
 	`spread dns { image a; port 0.0.0.0:53:53/udp }`,
 	`spread proxy { image a; port 443:8443; proxy_protocol true }`,
+	`spread task { image a; restart on-failure:2; discard_output true }`,
 	`stateful notes { image a; volume notes /notes.db file=true }`,
 }

@@ -173,6 +173,8 @@ func (s *Spec) decodeExtension(kind byte, r *reader) {
 		s.Accepted = strings.Fields(r.remainder())
 	case tlvMovedImage:
 		s.MovedImage.decode(r)
+	case tlvEdition:
+		s.Edition = r.byte()
 	case tlvCPU:
 		s.CPUMillicores = r.uint32()
 	case tlvCommand:

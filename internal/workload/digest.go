@@ -31,6 +31,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.Constraints, instance.Avoid = nil, nil
 	instance.Networks, instance.Aliases = nil, nil // enforced outside the container
 	instance.Ingress = nil
+	instance.Direct = false
 	instance.Update = Update{}
 	return instance.Digest()
 }

@@ -22,6 +22,7 @@ var effects = map[string]string{
 	"TestCopyIntoContainersThatAreFull":            "disk",
 	"TestProcessLimitStopsAForkBomb":               "pids",
 	"TestServicesEndWithTheirCode":                 "restart",
+	"TestOutputCanBeDiscarded":                     "discard_output",
 	"TestComposeProjectsAndEverydayCommands":       "project",
 	"TestDeterministicResultsSurviveWorkerRestart": "deterministic",
 	"TestComposeBehavesLikeDocker":                 "network_mode",

@@ -160,6 +160,7 @@ func (w *tlvWriter) informative(s *Spec) {
 	w.putIf(s.Priority != 0, tlvPriority, byte(s.Priority))
 	w.putIf(len(s.Accepted) > 0, tlvAccepted, []byte(strings.Join(s.Accepted, " "))...)
 	s.MovedImage.encode(w)
+	w.putIf(s.Edition != 0, tlvEdition, s.Edition)
 }
 
 // critical writes the records that a reader must understand to run the workload correctly.

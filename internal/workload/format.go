@@ -158,7 +158,8 @@ func (v VIP) words() []string {
 
 func (s *Spec) policyLines(w *lineWriter) {
 	w.putIf(!s.Health.isZero(), "health", s.Health.words()...)
-	w.putIf(s.Restart != RestartAlways, "restart", s.Restart.String())
+	w.putIf(s.Restart != RestartAlways, "restart", s.restartWord())
+	w.putIf(s.DiscardsOutput, "discard_output", "true")
 	w.putIf(s.Update != Update{}, "update", s.Update.words()...)
 	w.putIf(s.Failover != FailoverDefault, "failover", s.Failover.String())
 	w.putIf(s.FailoverAfterSeconds != 0, "failover_after", formatSeconds(s.FailoverAfterSeconds))

@@ -256,8 +256,9 @@ func fullJob() *Spec {
 func fullService() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1,
+		Restart: RestartOnFailure, RestartLimit: 2, DiscardsOutput: true,
 		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"},
-		State:      State{Incarnation: 1, Recreation: 1, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{0, 7}}, MovedImage: MovedImage{[32]byte{1}, [32]byte{2}}},
+		State:      State{Edition: 1, Direct: true, Incarnation: 1, Recreation: 1, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{0, 7}}, MovedImage: MovedImage{[32]byte{1}, [32]byte{2}}},
 		HostMounts: []HostMount{{Path: "/etc/localtime", Target: "/t", ReadOnly: true}},
 		Container: Container{
 			Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}, UnsetVariables: []string{"A"}, Dropped: []string{"BPF"},

@@ -18,6 +18,10 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 	written := *s
 	written.ImageVolumes = nil
 	written.State = State{}
+
+	// An earlier edition left these out, and its services must be split as they were.
+	written.RestartLimit = 0
+	written.DiscardsOutput = false
 	if pinnedSize(&written) <= splitSize {
 		return head, nil
 	}

@@ -1,6 +1,10 @@
 package workload
 
-import "colloid.net/internal/workload/syntax"
+import (
+	"slices"
+
+	"colloid.net/internal/workload/syntax"
+)
 
 // edgePorts are the TCP ports that a container can share with the edges.
 var edgePorts = [...]uint16{80, 443}
@@ -25,6 +29,18 @@ func (s *Spec) ProxyPorts() (ports []Port) {
 
 // IsProxy reports whether the workload has any [Spec.ProxyPorts].
 func (s *Spec) IsProxy() bool { return len(s.ProxyPorts()) > 0 }
+
+// IsDirectProxy reports whether the workload takes its [Spec.ProxyPorts] away from the edges. [State.Direct] alone does not
+// tell, because a rollback keeps it for a definition that may need an edge.
+func (s *Spec) IsDirectProxy() bool { return s.Direct && s.CanBeDirect() }
+
+// CanBeDirect reports whether the workload is a proxy that works without an edge.
+func (s *Spec) CanBeDirect() bool { return s.IsProxy() && !s.ProxyProtocol && !s.NeedsEdge() }
+
+// NeedsEdge reports whether the workload's visitors must reach an edge.
+func (s *Spec) NeedsEdge() bool {
+	return len(s.Ingress) > 0 || slices.ContainsFunc(s.VIPs, func(v VIP) bool { return v.Edges })
+}
 
 func readProxyProtocol(r *blockReader, s *syntax.Statement) {
 	r.spec.ProxyProtocol = r.boolean(s.Arguments[0])

@@ -134,6 +134,7 @@ func TestKeys(t *testing.T) {
 		}},
 		{"image a; health none", func(s *Spec) { s.Health = Health{Kind: HealthNone} }},
 		{"image a; health default failures=1", func(s *Spec) { s.Health = Health{FailuresMax: 1} }},
+		{"image a; restart on-failure:2", func(s *Spec) { s.Restart, s.RestartLimit = RestartOnFailure, 2 }},
 		{"image a; restart on-failure", func(s *Spec) { s.Restart = RestartOnFailure }},
 		{"image a; update rollback=true max_unavailable=2 min_ready=2m", func(s *Spec) {
 			s.Update = Update{UnavailableMax: 2, MinReadySeconds: 120, AutoRollback: true}

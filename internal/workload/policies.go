@@ -19,7 +19,36 @@ func readFailover(r *blockReader, s *syntax.Statement) {
 }
 
 func readRestart(r *blockReader, s *syntax.Statement) {
-	r.spec.Restart = RestartPolicy(r.choice(s.Arguments[0], "always", "on-failure", "never"))
+	word := s.Arguments[0]
+	limit, isLimited := strings.CutPrefix(word.Text, "on-failure:")
+	if !isLimited {
+		r.spec.Restart = RestartPolicy(r.choice(word, "always", "on-failure", "never"))
+		return
+	}
+
+	word.Text = limit
+	r.spec.Restart = RestartOnFailure
+	r.spec.RestartLimit = uint16(r.number(word, 1, math.MaxUint16, "a number of restarts from 1 to 65535"))
+}
+
+// restartWord returns the argument of the key restart.
+func (s *Spec) restartWord() string {
+	if s.RestartLimit == 0 {
+		return s.Restart.String()
+	}
+	return s.Restart.String() + ":" + strconv.Itoa(int(s.RestartLimit))
+}
+
+// ExitFilledDisk stands for the exit code of a container that its host has stopped for filling the disk. The container stays
+// stopped, whatever its restart policy. No program can exit with a negative code.
+const ExitFilledDisk = -2
+
+// GivesUp reports whether a service whose instance has exited for good with a code has used up its RestartLimit. It then keeps
+// its place, and tries again when a dependency returns. A job has simply failed.
+func (s *Spec) GivesUp(exitCode int32) bool { return s.RestartLimit > 0 && !s.Job && exitCode > 0 }
+
+func readDiscardOutput(r *blockReader, s *syntax.Statement) {
+	r.spec.DiscardsOutput = r.boolean(s.Arguments[0])
 }
 
 const updateUsage = "[max_unavailable=NUMBER] [min_ready=10s] [rollback=true|false] [deadline=2m] [stop_first=true|false]"

@@ -77,6 +77,9 @@ var recordCodecs = []recordCodec{
 	listRecord(0xa9, func(s *Spec) *[]string { return &s.Container.Dropped }),
 	{0xac, encodeDevices, decodeDevice},
 	numberRecord(0xb0, func(s *Spec) *uint32 { return &s.Run }),
+	numberRecord(0xb1, func(s *Spec) *uint16 { return &s.RestartLimit }),
+	flagRecord(0xb2, func(s *Spec) *bool { return &s.DiscardsOutput }),
+	flagRecord(0xb3, func(s *Spec) *bool { return &s.Direct }),
 	textRecord(0xb8, func(s *Spec) *string { return &s.Project }),
 	numberRecord(0xb9, func(s *Spec) *uint8 { return &s.Generation }),
 	// read-only volume: index

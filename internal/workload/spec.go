@@ -192,6 +192,8 @@ type Spec struct {
 	EnvironmentDigest    [32]byte // digest of the sealed environment; zero = none
 	Health               Health
 	Restart              RestartPolicy
+	RestartLimit         uint16 // with RestartOnFailure, the number of restarts after which an instance gives up; 0 = none
+	DiscardsOutput       bool   // no log is kept
 	Update               Update
 	Failover             Failover
 	FailoverAfterSeconds uint32 // wait before a takeover of the volumes; 0 = FailoverAfterDefault

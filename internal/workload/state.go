@@ -12,6 +12,11 @@ type State struct {
 	// HasImplicitVolumes is set once the service mounts a volume that its file does not name so. A CLI that lacks this field
 	// would start the service without that data, so hosts refuse a spec that clears it.
 	HasImplicitVolumes bool
+	// Edition is the CurrentEdition of the CLI that created a Compose service. It counts for InstanceDigest, because an older
+	// host cannot leave it out.
+	Edition uint8
+	// Direct gives a proxy its ProxyPorts as ordinary published ports, in front of the edges. The cluster then has no routes.
+	Direct bool
 	Stop
 	// MovedImage lasts for as long as the definition names the same image.
 	MovedImage MovedImage
@@ -30,6 +35,10 @@ type State struct {
 	// Run is set by meshd in place of Schedule: the run of this instance, in minutes since 1970.
 	Run uint32
 }
+
+// CurrentEdition rises when the CLI begins to act on lines of a Compose file that it used to ignore. A stored service of an
+// earlier edition may have had such a line all along, so the line is no reason to replace its container.
+const CurrentEdition = 1
 
 // Stop is what `colloid stop` records for `colloid start`. It does not concern the instances.
 type Stop struct {

@@ -21,6 +21,7 @@ const (
 	tlvPriority          = 15 // i8
 	tlvAccepted          = 16 // names, with a space between them
 	tlvMovedImage        = 18 // two SHA-256: in the cluster, and in the registry
+	tlvEdition           = 19 // u8
 
 	tlvCritical = 0x80
 
@@ -37,7 +38,8 @@ const (
 // tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	between := func(first, last byte) bool { return first <= kind && kind <= last }
-	return codecOf(kind) != nil || kind == tlvMovedImage || between(tlvReplicationFactor, tlvAccepted) || between(tlvCommand, tlvAlias)
+	isInformative := between(tlvReplicationFactor, tlvAccepted) || between(tlvMovedImage, tlvEdition)
+	return isInformative || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
 }
 
 // tlvRepeats reports whether a known type may occur more than once.

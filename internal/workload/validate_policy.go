@@ -50,6 +50,7 @@ func (s *Spec) checkPolicies(l *problems) {
 		s.Project, NameLengthMax)
 	l.need(s.Restart <= RestartNever, "restart", "policy %d is unknown, expected always, on-failure or never",
 		s.Restart)
+	l.need(s.RestartLimit == 0 || s.Restart == RestartOnFailure, "restart", "only on-failure has a limit")
 	l.need(s.Failover <= FailoverQuorum || s.Failover == FailoverAP, "failover", "policy %d is unknown, expected ap or quorum",
 		s.Failover)
 	l.need(s.Failover == FailoverDefault || s.Stateful, "failover",

@@ -47,8 +47,8 @@ var (
 		"Apply the workload again, or bring back the host through which you applied it.")
 
 	AlarmWorkloadFillingDisk = defineAlarm("workload-filling-disk",
-		"A container's files outside volumes leave a host short of disk space, or Colloid has killed the container and discarded them.",
-		"Delete those files. Mount a volume at the path where the container writes, or set `disk`. After a kill, the alarm lasts ten minutes.")
+		"A container's files outside volumes leave a host short of disk space, or Colloid has stopped the container because of them.",
+		"Start the container if it is stopped, and delete those files. Mount a volume at the path where the container writes, or set `disk`.")
 
 	AlarmWorkloadLimit = defineAlarm("workload-limit",
 		"An instance has recently reached a resource limit, such as its number of processes.",

@@ -24,6 +24,7 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 		IsFirstDeploy: r.failures.isFirstDeploy(view),
 		Schedule:      r.jobs.scheduleOf(view),
 		NextRun:       view.nextRun,
+		Halt:          view.halt(),
 	}
 	if r.goodRelease != nil {
 		history.GoodRelease = r.goodRelease(cmp.Or(w.Project, name))

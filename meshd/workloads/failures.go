@@ -128,6 +128,11 @@ func isRoutineExit(spec *workload.Spec, actual *runstate.Actual) bool {
 
 // watchFailure reports an instance that has not been ready for too long, so that placement tries another cell.
 func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
+	// On another cell, the count of its restarts would begin again.
+	if l.spec.RestartLimit > 0 && l.actual.ExitCode > 0 {
+		return
+	}
+
 	// Nobody knows how long a first start, a job or the recovery of a database takes, and a move would begin it again.
 	record := fs.ownInstance(view, l.slot, l.digest)
 	mayBeSlow := !record.Proven || l.spec.Job || len(l.spec.Volumes) > 0
@@ -280,7 +285,7 @@ func (o *Orchestrator) ExpectsInstance(key string) bool {
 	}
 
 	keepsCrashing := o.reporter.crashLoops(view) || (o.failures.hasNeverWorked(view) && !o.views.isExcused(view))
-	return view.shouldRun() && !keepsCrashing
+	return view.shouldRun() && !keepsCrashing && !view.hasGivenUp()
 }
 
 // isStopped reports whether a workload's spec asks for no instance. Its plan is empty until the first decision.

@@ -16,6 +16,7 @@ import (
 type gaps struct {
 	*localCell
 	views     *views
+	cells     *cells
 	queue     *queue
 	ownership *ownership
 	failedOn  func(view *workloadView, cell wire.CellID, digest uint64) bool
@@ -78,10 +79,16 @@ func (g *gaps) observe(view *workloadView) {
 		return
 	}
 
+	isAnotherRun := s.last.cell != 0 && (hasRestarted || ready.since > s.youngest)
 	s.last = ready
 	s.youngest = max(s.youngest, ready.since)
-	if hasReturned := s.Serve(now); hasReturned {
+
+	hasReturned := s.Serve(now)
+	if hasReturned {
 		g.endBackoffs(view)
+	}
+	if hasReturned || isAnotherRun {
+		g.renewRestarts(view)
 	}
 }
 
@@ -162,7 +169,8 @@ func (g *gaps) enqueueOthers(view *workloadView) {
 // endBackoffs lets the local instances of a project try again at once, because one of its services has returned.
 func (g *gaps) endBackoffs(returned *workloadView) {
 	for _, other := range g.views.members(returned) {
-		if other != returned {
+		// The end of a backoff would renew a limit too; see renewRestarts.
+		if other != returned && other.spec.RestartLimit == 0 {
 			other.endBackoffs()
 		}
 	}

@@ -356,7 +356,7 @@ func (sv *supervisor) followProbation(view *workloadView, record *schema.Endpoin
 // even if it was never ready.
 func noteCompletion(record *schema.EndpointInstance, l *localInstance) {
 	// An instance that should always run has failed rather than finished, and so has one that is still tentative.
-	mayFinish := l.spec.Restart != workload.RestartAlways && !record.Tentative
+	mayFinish := l.mayFinish() && !record.Tentative
 	if l.actual.State == runstate.Exited && mayFinish {
 		record.Finished = true
 		record.Current = true
@@ -540,8 +540,8 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 	for _, id := range slices.SortedFunc(maps.Keys(sv.runner.exited), runstate.InstanceID.Compare) {
 		other := sv.views.ensure(sv.runner.actual[id].Key)
 		l := other.localOf(id.Slot, id.Digest)
-		if l.spec.Restart == workload.RestartAlways {
-			continue // such an exit counts as a failure, so the allocation still has the instance; see copyReport
+		if !l.mayFinish() {
+			continue // such an exit counts as a failure, so the allocation still has the instance; see noteCompletion
 		}
 
 		holds := schema.ResourcesOf(l.spec).On(self.Flags)

@@ -106,7 +106,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	o.denials = denials{
 		localCell: local, runner: &o.runner, views: &o.views, queue: &o.queue, archive: &o.archive, ownership: &o.ownership,
 	}
-	o.gaps = gaps{localCell: local, views: &o.views, queue: &o.queue, ownership: &o.ownership, failedOn: o.failures.failedOn}
+	o.gaps = gaps{localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, ownership: &o.ownership, failedOn: o.failures.failedOn}
 	o.ownership = ownership{localCell: local, views: &o.views, cells: &o.cells}
 
 	// The parts that act on that state.

@@ -160,6 +160,7 @@ func (r *reporter) factsOf(view *workloadView) *summary.Facts {
 		Unsatisfied: r.unmetAvoid(view),
 		Preparing:   r.waitsForPreparation(view),
 		Environment: r.secrets.waitsForEnvironment(view),
+		Halt:        view.halt(),
 	}
 
 	if view.plan.Unplaced+view.plan.Blocked+view.plan.Stranded > 0 {
@@ -463,6 +464,9 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 
 	if instance.State == schema.EndpointExited || instance.Finished {
 		code := int(instance.ExitCode)
+		if code == workload.ExitFilledDisk {
+			code = exitKilled
+		}
 		info.ExitCode = &code
 		info.State = api.InstanceEnded
 		if code != 0 || instance.Failed {
@@ -494,7 +498,7 @@ func describeLocal(info *api.InstanceInfo, view *workloadView, instance *schema.
 	if info.Reason == "" && (actual.State == runstate.Backoff || actual.State == runstate.Exited) {
 		info.Reason = exitReason(actual)
 	}
-	if actual.State == runstate.Exited {
+	if actual.State == runstate.Exited && !view.local[at].spec.GivesUp(actual.ExitCode) {
 		info.Reason += summary.TextNoRestart
 	}
 }

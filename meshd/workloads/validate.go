@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
@@ -28,6 +29,9 @@ func (o *Orchestrator) validate(key string, value []byte) error {
 	if err := o.validateAvoid(key, spec); err != nil {
 		return err
 	}
+	if err := o.validateEdge(key, spec); err != nil {
+		return err
+	}
 
 	return o.validateKeys(key, spec)
 }
@@ -48,6 +52,34 @@ func (o *Orchestrator) validateAvoid(key string, spec *workload.Spec) error {
 			return fmt.Errorf("it shares the volumes of group %s with %s, so the two cannot avoid each other\n"+
 				"  Remove `avoid` or `group`.",
 				other.group, other.name)
+		}
+	}
+
+	return nil
+}
+
+// validateEdge keeps a direct proxy from taking the visitors of another project's routes, whichever of the two comes second. A
+// deploy key cannot see that other project. Within a project, the CLI checks the result of all its writes.
+func (o *Orchestrator) validateEdge(key string, spec *workload.Spec) error {
+	old := new(workload.Spec)
+	if view := o.views.workloads[key]; view != nil && view.spec != nil {
+		old = view.spec
+	}
+
+	gainsRoute := spec.NeedsEdge() && !old.NeedsEdge()
+	becomesDirect := spec.IsDirectProxy() && !old.IsDirectProxy()
+	if !gainsRoute && !becomesDirect {
+		return nil
+	}
+
+	for otherKey, other := range o.Exposed() {
+		name := schema.WorkloadName(otherKey)
+		switch {
+		case other.Project == spec.Project:
+		case gainsRoute && other.IsDirectProxy():
+			return fmt.Errorf("%s\n  %s", cmdline.BehindDirectProxy(name), cmdline.EdgeAdvice(other.Project))
+		case becomesDirect && other.NeedsEdge():
+			return fmt.Errorf("it would take the visitors of the routes of %s\n  To share the ports with the edge, add --accept behind-edge.", name)
 		}
 	}
 

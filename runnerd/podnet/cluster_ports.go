@@ -29,6 +29,17 @@ type Publication struct {
 	IsEnabled bool
 	// Ports has the workload key of each port. The ports are single ones, without a container port.
 	Ports map[workload.Port]string
+	// EdgeHolds has those of Ports on which the edge listens. Their rules take its clients, and its socket stands in for ours.
+	EdgeHolds map[workload.Port]bool
+}
+
+// PublishAtEdge adds a port on which the edge listens.
+func (p *Publication) PublishAtEdge(port workload.Port, key string) {
+	if p.EdgeHolds == nil {
+		p.EdgeHolds = map[workload.Port]bool{}
+	}
+	p.Ports[port] = key
+	p.EdgeHolds[port] = true
 }
 
 // SortedPorts returns the keys of Ports in a fixed order.
@@ -118,7 +129,7 @@ func busyPortHint(port workload.Port) string {
 // syncPorts makes the sockets match the leases and the publication, and returns the ports that it bound or closed.
 func (n *Network) syncPorts() (changed []workload.Port) {
 	for port, c := range n.clusterPorts {
-		if _, isDesired := n.pool.publication.Ports[port]; !isDesired {
+		if _, isDesired := n.pool.publication.Ports[port]; !isDesired || n.pool.publication.EdgeHolds[port] {
 			c.close()
 			delete(n.clusterPorts, port)
 			changed = append(changed, port)
@@ -137,6 +148,10 @@ func (n *Network) syncPorts() (changed []workload.Port) {
 func (n *Network) holdClusterPorts() (added []workload.Port) {
 	before := maps.Clone(n.pool.contested)
 	for port := range n.pool.publication.Ports {
+		if n.pool.publication.EdgeHolds[port] {
+			continue
+		}
+
 		number := workload.Port{Host: port.Host, Protocol: port.Protocol}
 		c := n.clusterPorts[port]
 		if c == nil {
@@ -220,12 +235,15 @@ func (n *Network) heldClusterPorts() (held []workload.Port) {
 }
 
 // parsePublished reads "KEY PORT", with PORT as in a lease.
-func (p *Publication) parsePublished(text string) error {
+func (p *Publication) parsePublished(text string, isAtEdge bool) error {
 	key, word, _ := strings.Cut(text, " ")
 	port, err := parsePort(word)
 	if err != nil || portText(port) != word {
 		return fmt.Errorf("invalid published port %.80q", text)
 	}
 	p.Ports[port] = key
+	if isAtEdge {
+		p.PublishAtEdge(port, key)
+	}
 	return nil
 }

@@ -83,6 +83,7 @@ func openPool(directory string) (*pool, error) {
 	}
 	if beforeBoot(p.path) {
 		clear(p.publication.Ports) // they have no backends until meshd is up, and the host's own services come first
+		p.publication.EdgeHolds = nil
 	}
 
 	return p, nil
@@ -137,8 +138,8 @@ func (p *pool) parse(r record.Record) (err error) {
 	}
 
 	p.next, p.fixed = int(r.Int("next")), r.Get("fixed") == "true"
-	for _, text := range r["published"] {
-		if err := p.publication.parsePublished(text); err != nil {
+	for i, text := range slices.Concat(r["published"], r["published_at_edge"]) {
+		if err := p.publication.parsePublished(text, i >= len(r["published"])); err != nil {
 			return err
 		}
 	}
@@ -252,7 +253,11 @@ func (p *pool) record() record.Record {
 	}
 
 	for _, port := range p.publication.SortedPorts() {
-		r.Add("published", p.publication.Ports[port]+" "+portText(port))
+		field := "published"
+		if p.publication.EdgeHolds[port] {
+			field = "published_at_edge"
+		}
+		r.Add(field, p.publication.Ports[port]+" "+portText(port))
 	}
 
 	for _, port := range slices.SortedFunc(maps.Keys(p.contested), comparePorts) {

@@ -83,7 +83,7 @@ func (n *Network) applyRules() error {
 	bridge := n.pool.bridge
 	r := &rules{Batch: nft.NewBatch(), pool: n.pool, Access: n.access, from: nft.Input(bridge), to: nft.Output(bridge)}
 	r.sockets, r.hasIPv6 = n.sockets, n.ipv6
-	r.clusterPorts = n.heldClusterPorts()
+	r.clusterPorts = slices.AppendSeq(n.heldClusterPorts(), maps.Keys(n.pool.publication.EdgeHolds))
 	r.inet = r.Table(nftables.TableFamilyINet, tableName(bridge))
 	r.sources(markOf(n.options.Directory))
 	r.translation()

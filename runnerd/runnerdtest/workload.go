@@ -71,6 +71,8 @@ func workloadMain(words []string) int {
 				return 1
 			}
 		}
+	case "burst":
+		_, _ = os.Stdout.Write(bytes.Repeat([]byte("123456789\n"), 300_000)) // the test measures the log
 	case "tick":
 		for n := 0; ; n++ {
 			fmt.Println("tick", n)

@@ -27,6 +27,8 @@ type Config struct {
 	Arguments   []string // argv, the path included
 	Environment []string
 	LogRate     int
+	// DiscardsOutput leaves the log empty, and sends nothing to Journal.
+	DiscardsOutput bool
 	// Journal, if not empty, copies the output to journald. It lists the fields of each entry, as NAME=value.
 	Journal []string
 	// Nice is the workload's nice value, from 0 to 19.
@@ -77,6 +79,9 @@ func (c *Config) record() record.Record {
 		r["journal"] = c.Journal
 	}
 
+	if c.DiscardsOutput {
+		r.Set("discards_output", "true")
+	}
 	if c.OOMScore != 0 {
 		r.SetInt("oom_score", int64(c.OOMScore))
 	}
@@ -124,6 +129,7 @@ func parseConfig(r record.Record) (*Config, error) {
 		extra:       int(r.Int("extra")),
 		attached:    r.Get("attached") == "true",
 	}
+	c.DiscardsOutput = r.Get("discards_output") == "true"
 	if text := r.Get("sandbox"); text != "" {
 		inner, err := record.Parse([]byte(text))
 		if err != nil {

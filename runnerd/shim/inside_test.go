@@ -344,15 +344,19 @@ func TestOutputOfAContainerIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	time.Sleep(time.Second)
+	testenv.Eventually(t, "the end of the burst", func() bool {
+		_, err := os.Stat(filepath.Join(b.config.Directory, FileDropped))
+		return err == nil
+	})
 	_ = b.started.Workload.Signal(unix.SIGTERM)
 	if code, reason, _ := b.wait(); code != 128+int(unix.SIGKILL) {
 		t.Errorf("%d, %s", code, reason)
 	}
 
+	// The burst has filled three files, and 2 MiB of this one.
 	info, err := os.Stat(filepath.Join(b.config.Directory, FileLog))
 	dropped, _ := os.ReadFile(filepath.Join(b.config.Directory, FileDropped))
-	if err != nil || info.Size() > 3<<20 || len(dropped) < 2 {
+	if err != nil || info.Size() > 5<<20 || len(dropped) < 2 {
 		t.Errorf("%v, %v, dropped %s", err, info, dropped)
 	}
 }

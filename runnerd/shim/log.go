@@ -23,7 +23,9 @@ const (
 	// pauseOverRate is how long to stop reading when output exceeds its rate. The full pipe throttles the writer, which
 	// avoids spending CPU on discarded bytes.
 	pauseOverRate = 10 * time.Millisecond
-	burstSeconds  = 4 // allows a burst of output at startup
+	// A burst, such as a stack trace or the output of a migration, may have this many bytes, or burstSeconds of a high rate.
+	burstBytes   = 32 << 20
+	burstSeconds = 4
 )
 
 // boundedLog is a rate-limited log that rotates between two files, and keeps earlier ones as LogParts.
@@ -31,6 +33,7 @@ type boundedLog struct {
 	directory string
 	fileMax   int64
 	rate      int // bytes per second, 0 = unlimited
+	burst     int // in bytes
 	tokens    ratelimit.Bucket
 	opened    time.Time
 	file      *os.File
@@ -44,7 +47,7 @@ type boundedLog struct {
 }
 
 func openLog(directory string, rate int) (*boundedLog, error) {
-	l := &boundedLog{directory: directory, fileMax: LogFileMax, rate: rate, opened: time.Now()}
+	l := &boundedLog{directory: directory, fileMax: LogFileMax, rate: rate, burst: burstBytes, opened: time.Now()}
 	if text, err := os.ReadFile(l.path(FileDropped)); err == nil {
 		l.dropped, _ = strconv.ParseInt(string(text), 10, 64)
 		l.saved = l.dropped
@@ -73,7 +76,7 @@ func (l *boundedLog) open() error {
 // write logs as much of data as the rate allows and reports whether any was dropped.
 func (l *boundedLog) write(now time.Time, data []byte) (over bool) {
 	if l.rate > 0 {
-		rate := ratelimit.PerSecond(l.rate, l.rate*burstSeconds)
+		rate := ratelimit.PerSecond(l.rate, max(l.burst, l.rate*burstSeconds))
 		if !l.tokens.Take(int64(now.Sub(l.opened)), rate, len(l.tail)+len(data)) {
 			l.tail = append(l.tail, data...)
 			excess := max(0, len(l.tail)-min(tailMax, l.rate))

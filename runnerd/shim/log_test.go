@@ -56,6 +56,7 @@ func TestRateDropsCountsAndMarks(t *testing.T) {
 	}
 
 	now := l.opened
+	l.burst = 0
 	if l.write(now, make([]byte, 400)) { // the burst
 		t.Fatal("the burst was dropped")
 	}
@@ -135,9 +136,12 @@ func TestTrailingDroppedOutputIsMarked(t *testing.T) {
 		}
 		write.Close()
 	}()
-	if err := Drain(directory, 1000, read); err != nil {
+	l, err := openLog(directory, 1000)
+	if err != nil {
 		t.Fatal(err)
 	}
+	l.burst = 0
+	l.drain(read)
 
 	text, err := os.ReadFile(filepath.Join(directory, FileLog))
 	if err != nil || !strings.Contains(string(text), "bytes of output dropped") || !bytes.HasSuffix(text, []byte("the reason\n")) {

@@ -223,6 +223,9 @@ func (s *shim) openPipe() error {
 
 	go func() {
 		defer close(s.drained)
+		if s.config.DiscardsOutput {
+			_, _ = io.Copy(io.Discard, s.reader) // drain meets the same end of the pipe, and closes the log
+		}
 		log.drain(s.reader)
 	}()
 

@@ -42,20 +42,33 @@ func TestOwnProxySeesOutsiders(t *testing.T) {
 	n.registry.Push(t, "plain:1", debimage.Nginx(t, `server { listen 80; listen 443; return 200 $remote_addr; }`))
 	n.registry.Push(t, "header:1", debimage.Nginx(t, `server { listen 80 proxy_protocol; listen 443 proxy_protocol;
 		set_real_ip_from 198.19.255.1; real_ip_header proxy_protocol; return 200 $remote_addr; }`))
-	apply := func(image, settings string) {
+	apply := func(image, settings string, flags ...string) {
 		const format = "spread proxy { image %s; constraint number=0; port 80:80; port 443:443; %s }"
-		n.run(edges[0], 0, "apply", "--wait", "-f", n.file(fmt.Sprintf(format, n.in(image), settings)))
+		n.run(edges[0], 0, append([]string{"apply", "--wait", "-f", n.file(fmt.Sprintf(format, n.in(image), settings))}, flags...)...)
 	}
 	expect := func(edge netip.Addr, want string) {
 		t.Helper()
 		for _, url := range []string{"http://other.test", "http://other.test:443"} {
-			if got, err := fetchPage(n.edgeClient(edge.String(), nil), url); !strings.HasPrefix(got, want) {
+			if got, err := fetchPage(n.edgeClient(edge.String(), nil), url); err != nil || !strings.HasPrefix(got, want) {
 				t.Errorf("%s at %s: the proxy sees %q (%v), want %s", url, edge, got, err, want)
 			}
 		}
 	}
 
+	// In a cluster without routes, the proxy is direct.
+	client4, client6 := n.PublicOperator()
 	apply("plain:1", "")
+	own4, own6 := edges[0].Public()
+	expect(own4, client4.String())
+	expect(own6, "") // it listens only on IPv4
+
+	site := n.file("spread site { image " + n.in("plain:1") + "; ingress shop.test port=80 tls=none }")
+	if result, err := edges[0].Run(t.Context(), "apply", "-f", site); !strings.Contains(result.Errors, "--accept behind-edge") {
+		t.Errorf("a route beside a direct proxy: %+v, %v", result, err)
+	}
+
+	apply("plain:1", "", "--accept", "behind-edge")
+	n.run(edges[0], 0, "apply", "--wait", "-f", site)
 	for _, cell := range n.Cells {
 		ipv4, ipv6 := cell.Public()
 		expect(cell.Address, "10.")
@@ -64,7 +77,6 @@ func TestOwnProxySeesOutsiders(t *testing.T) {
 	}
 
 	apply("header:1", "proxy_protocol true")
-	client4, client6 := n.PublicOperator()
 	for _, cell := range edges {
 		ipv4, ipv6 := cell.Public()
 		expect(ipv4, client4.String())

@@ -110,7 +110,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		{"spread", "process HELLO; port 9001", "explain", "policy.*9001"},
 		{"spread", "process DIR/bin/misbehave", "explain", "sha256"},
 		{"spread", "process /usr/bin/id", "logs", "uid=4242"},
-		{"spread", "process /usr/bin/seq; args 900000; restart never", "logs", "dropped"},
+		{"spread", "process /usr/bin/seq; args 4500000; restart never", "logs", "dropped"},
 		{"spread", "image REGISTRY/other@DIGEST", "explain", "image_allow"},
 		{"spread", "project box; image REGISTRY/good@DIGEST; cap_add IPC_LOCK; mount DIR/shared /host host=cell-1 read_only=true",
 			"logs", `CapBnd:.*4...\n.*from the host`},

@@ -64,6 +64,7 @@ type instance struct {
 	exitCode int32
 	started  time.Duration
 	restarts uint32
+	failures uint16 // exits that count towards the restart limit
 	oomKills uint32
 	handed   bool // runnerd has the environment that the specification names
 
@@ -202,7 +203,14 @@ func (h *host) start(action runstate.Action) {
 			i.routePorts = action.RoutePorts
 		}
 		h.hand(i, action.Environment)
-		if action.ResetBackoff && i.state == runstate.Backoff {
+		hasGivenUp := i.state == runstate.Exited && i.runs.GivesUp(i.exitCode)
+		if action.ResetBackoff && !i.runs.Job {
+			i.failures = 0
+		}
+		if action.ResetBackoff && hasGivenUp {
+			i.restarts++
+		}
+		if action.ResetBackoff && (i.state == runstate.Backoff || hasGivenUp) {
 			i.state = runstate.Starting
 			h.attempt(i, time.Second)
 		}

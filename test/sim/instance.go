@@ -190,7 +190,13 @@ func (h *host) ended(i *instance, code int32, pause time.Duration) {
 	i.exitCode = code
 	completed := code == 0 && i.runs.Restart == workload.RestartOnFailure
 	isInterrupted := code == runstate.ExitUnknown && !i.runs.Job && h.canLaunch()
-	if completed || (i.runs.Restart == workload.RestartNever && !isInterrupted) {
+	if code > 0 && i.runs.RestartLimit > 0 {
+		i.failures++
+	}
+
+	halts := code == workload.ExitFilledDisk || i.failures > i.runs.RestartLimit
+	runsOnce := i.runs.Restart == workload.RestartNever && !isInterrupted
+	if halts || completed || runsOnce {
 		i.state = runstate.Exited
 		h.report(i)
 		return

@@ -160,6 +160,10 @@ func scenarios() []scenario {
 		},
 		{code: plan.CodeRouteTaken, level: refuse, says: "is also claimed by", after: web(route) + db(route), through: creations},
 		{code: plan.CodeVIPTaken, level: refuse, says: "is already claimed by", after: web(vip) + db(vip), through: creations},
+		{
+			code: plan.CodeDirectProxy, level: refuse, says: "--accept behind-edge",
+			before: block("spread gate-web", "port 80:80"), after: db(route), through: []string{apply, dryRun},
+		},
 		{code: plan.CodeGroupPort, level: refuse, says: "share volumes", after: neighbour + db(port), through: creations},
 		{
 			code: plan.CodeGroupPort, level: refuse, says: "share volumes",

@@ -48,6 +48,10 @@ type Container struct {
 		CapAdd        []string
 		Devices       []struct{ PathOnHost string }
 		Sysctls       map[string]string
+		LogConfig     struct {
+			Type   string
+			Config map[string]string
+		}
 	}
 	ImageManifestDescriptor struct{ Digest string } // with containerd's store, since Docker 28
 	Mounts                  []Mount

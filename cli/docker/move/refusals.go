@@ -21,6 +21,7 @@ var AcceptNames = []accept.Name{
 	accept.DockerUser,
 	accept.Firewall,
 	accept.NoUpdates,
+	accept.LocalLogs,
 }
 
 // A planCheck returns one kind of reasons against a move, and may add to its proposal. It changes nothing else. An error means that

@@ -137,6 +137,7 @@ func (s *survey) check() error {
 
 	s.checkServices()
 	s.checkNames()
+	s.checkLogs()
 	s.findSources()
 	if err := s.checkUndeclared(); err != nil {
 		return err

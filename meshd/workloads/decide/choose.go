@@ -233,14 +233,20 @@ func (p *pass) choosePinned(r *replica, revision *Revision, c *placement.Cell) *
 	return chosen
 }
 
-// chooseLast returns a replica that was stopped to the cell that has its files.
+// chooseLast returns a replica that was stopped, or that has finished, to the cell that has its files.
 func (p *pass) chooseLast(r *replica, revision *Revision) *choice {
-	if len(r.live) > 0 || int(r.slot) >= len(p.Policy.LastCells) {
+	var last wire.CellID
+	switch {
+	case len(r.live) > 0:
 		return nil
+	case r.finished != nil && p.Policy.KeepsFiles():
+		last = r.finished.Cell
+	case int(r.slot) < len(p.Policy.LastCells):
+		last = wire.CellID(p.Policy.LastCells[r.slot])
 	}
 
 	for _, c := range p.Live {
-		if uint64(c.ID) == p.Policy.LastCells[r.slot] && p.failurePenalty(revision, c.ID) == 0 {
+		if c.ID == last && p.failurePenalty(revision, c.ID) == 0 {
 			chosen, _ := p.try(r, revision, c)
 			return chosen
 		}

@@ -18,6 +18,7 @@ type History struct {
 	Schedule      *job.Schedule // nil unless it is a scheduled job
 	NextRun       int64         // in Unix seconds
 	GoodRelease   uint32        // the last good release before the project's current one, or 0
+	Halt          Halt
 }
 
 // Alarms adds the alarms of a workload whose state has been set by Summarize.
@@ -34,6 +35,20 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 				"Raise that limit, or reduce the workload's usage. This alarm clears ten minutes after the limit was last reached.")
 			break
 		}
+	}
+
+	switch {
+	case w.State != api.WorkloadFailed:
+	case h.Halt.Cause == FilledDisk:
+		raise(api.AlarmWorkloadFillingDisk, api.Critical, "stopped "+w.Reason, fmt.Sprintf(
+			"The container keeps its files. To delete some, run `%s` and `%s`. To discard all, run `colloid up -d --force-recreate SERVICE`.",
+			cmdline.Format("colloid start %s", name), cmdline.Format("colloid exec %s rm FILE", name)))
+		return
+	case h.Halt.Cause == GaveUp:
+		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, fmt.Sprintf(
+			"Read the service's output with `%s`. It runs again after `%s`, or when a dependency has restarted.",
+			cmdline.Format("colloid logs %s", name), cmdline.Format("colloid start %s", name)))
+		return
 	}
 
 	// A shortfall is only a warning until it becomes an outage. A first deploy that stalls is nothing else than an outage.

@@ -82,6 +82,9 @@ func Notes(spec *workload.Spec) (notes []string) {
 		notes = append(notes, fmt.Sprintf("the image's VOLUME %s stays on one host, and is not backed up; to replicate it, save its files "+
 			"with `colloid cp`, mount a volume there, run `colloid up --force`, and copy the files back", strings.Join(paths, ", ")))
 	}
+	if spec.IsProxy() && !spec.IsDirectProxy() && !spec.ProxyProtocol {
+		notes = append(notes, "behind an edge, this proxy sees one address for all public clients; to see their own, set proxy_protocol")
+	}
 	return notes
 }
 

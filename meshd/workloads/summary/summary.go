@@ -23,6 +23,8 @@ type Facts struct {
 	Finished   int                    // replicas that have run to completion
 	NextRun    int64                  // of a scheduled job, in Unix seconds
 
+	Halt Halt
+
 	Invalid     string // why the spec cannot be used
 	CrashLoop   string // how it keeps failing, although other cells have been tried
 	Retrying    string // how an earlier attempt of an unfinished job has failed
@@ -32,6 +34,21 @@ type Facts struct {
 	Preparing   string // why an image is not there yet
 	Environment string // why secrets and files are not there yet
 }
+
+// Halt is a host's decision to leave a service stopped. The zero value means that there is none.
+type Halt struct {
+	Cause        HaltCause
+	Cell, Reason string
+}
+
+// HaltCause is the kind of a Halt.
+type HaltCause uint8
+
+// Causes of a halt.
+const (
+	GaveUp     HaltCause = iota + 1 // it has used up its restarts
+	FilledDisk                      // with files outside its volumes
+)
 
 // Summarize sets Serving, Ready, State and Reason from the other fields of w.
 func (f *Facts) Summarize(w *api.WorkloadStatus) {
@@ -76,6 +93,8 @@ func (f *Facts) fault(w *api.WorkloadStatus) (state api.WorkloadState, reason st
 	case f.Invalid != "":
 		return api.WorkloadInvalid, f.Invalid
 	case w.Restoring: // whatever has failed is about to be replaced
+	case f.Halt.Cause != 0:
+		return api.WorkloadFailed, "on " + f.Halt.Cell + ": " + f.Halt.Reason
 	case ended == api.WorkloadFailed:
 		return ended, how + f.afterFailure()
 	case slices.ContainsFunc(w.Instances, isPaused):

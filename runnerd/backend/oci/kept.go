@@ -30,13 +30,13 @@ type KeptFiles struct {
 	directory string
 	trash     backend.Trash
 
-	mutex    sync.Mutex // held during I/O
-	discards sync.Map   // layers to remove once they are unmounted, by the directory of their instance
+	mutex sync.Mutex // held during I/O
 }
 
 const (
 	userName     = "user"
 	workloadName = "workload"
+	filesName    = "files" // in a layer; the image store manages its content
 )
 
 var errFilesInUse = errors.New("waiting for the previous container, which still uses its files")
@@ -67,6 +67,9 @@ func (k *KeptFiles) Layer(key string, slot uint16, spec *workload.Spec) string {
 
 	return filepath.Join(k.replica(key, slot, spec), fmt.Sprintf("layer-%016x", spec.LayerDigest()))
 }
+
+// WrittenFiles returns the directory of a layer that has the container's changes, under the paths that the container sees.
+func WrittenFiles(layer string) string { return filepath.Join(layer, filesName, "upper") }
 
 // Layers returns the directories of all kept layers.
 func (k *KeptFiles) Layers() []string { return glob(k.directory, "*/*/layer-*") }
@@ -190,25 +193,6 @@ func (k *KeptFiles) pruneLayers(replica string) {
 			k.remove(layer)
 		}
 	}
-}
-
-// Discard makes the instance in a directory lose its layer when its run ends. It does not wait for the disk.
-func (k *KeptFiles) Discard(instance, layer string) {
-	k.discards.Store(instance, layer)
-}
-
-// released is called when the root of the instance in a directory has been unmounted.
-func (k *KeptFiles) released(instance string) error {
-	layer, isDiscarded := k.discards.Load(instance)
-	if !isDiscarded {
-		return nil
-	}
-	if err := os.RemoveAll(layer.(string)); err != nil {
-		return err
-	}
-
-	k.discards.Delete(instance)
-	return nil
 }
 
 // Prune removes the layers that later revisions have replaced, and returns the workload.Spec.FilesDigest of each

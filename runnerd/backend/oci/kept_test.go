@@ -57,12 +57,6 @@ func TestKeptFiles(t *testing.T) {
 		t.Errorf("after an update, the layers are %q", layers)
 	}
 
-	k.Discard(next.Config.Directory, nextLayer)
-	must(k.released(next.Config.Directory))
-	if exists(nextLayer) || !exists(k.volumes(next)) {
-		t.Error("a container that fills the disk must lose its layer, and only that")
-	}
-
 	must(os.RemoveAll(next.Config.Directory))
 	k.Expire(owner, true, 0)
 	if len(k.Prune()) > 0 {

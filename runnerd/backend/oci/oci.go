@@ -209,7 +209,7 @@ func (b *Backend) mountRoot(ctx context.Context, j *backend.Job, layer string, b
 	}
 
 	// The container has other IDs than before if its volumes have been away from this host.
-	directory, err := ownersOf(base).MakeDirectory(layer, "files")
+	directory, err := ownersOf(base).MakeDirectory(layer, filesName)
 	if err != nil {
 		return "", fmt.Errorf("keep the container's files: %w", err)
 	}
@@ -303,9 +303,6 @@ func (b *Backend) Release(directory string) error {
 
 	if err := errors.Join(failures...); err != nil {
 		return err // the record stays: the next release tries again
-	}
-	if err := b.Kept.released(directory); err != nil {
-		return err
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

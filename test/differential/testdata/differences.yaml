@@ -161,9 +161,6 @@ host-gateway:
 settings for nginx-proxy, Traefik or Caddy:
   result: announced
   text: 'no proxy reads this, so the service has no URL; add `x-colloid: {ingress: ["shop.example"]}`'
-restart with a limit:
-  result: announced
-  text: "the limit has no effect: restarts continue with increasing delays"
 restart_policy with a limit:
   result: announced
   text: "has no effect: restarts continue with increasing delays"
