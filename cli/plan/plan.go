@@ -137,7 +137,8 @@ func (st *Step) IsNewVersion() bool {
 	count := func(spec *workload.Spec) uint16 { return max(spec.Replicas, spec.StoppedReplicas) }
 	isScaled := slices.ContainsFunc(st.previous, func(old revision) bool { return count(old.Spec) != count(st.Spec) })
 	runsJob := st.Spec.Job && st.Spec.Schedule == "" && st.Spec.Replicas > 0
-	return st.isRedefined || isScaled || runsJob || len(st.Renews) > 0
+	changesData := runsJob || len(st.Renews) > 0
+	return st.isRedefined || isScaled || changesData
 }
 
 // IsRedefined reports whether a step changes more than a workload's state and its number of replicas.

@@ -39,10 +39,11 @@ func (p *placedProject) readAliases() {
 
 	// A new copy gets the volumes of its original, under its own prefix.
 	for _, r := range p.boundary.others {
+		isOriginal := len(p.stored) == 0 && r.project == p.original
 		for _, v := range r.Volumes {
 			alias, hasAlias := strings.CutPrefix(v.Alias, p.original+"-")
 			name, isDerived := strings.CutPrefix(v.Name, p.original+"-")
-			if len(p.stored) == 0 && r.project == p.original && hasAlias && isDerived {
+			if isOriginal && hasAlias && isDerived {
 				p.aliases[p.WorkloadName(alias)] = p.WorkloadName(name)
 			}
 		}
@@ -81,14 +82,16 @@ func (p *placedProject) placeImageVolumes(s *client.Session, wanted []compose.Re
 
 // takeOver makes a named volume an alias, if it does not exist yet and the service has data at its path.
 func (p *placedProject) takeOver(s *client.Session, m compose.VolumeMount) error {
-	if m.IsAnonymous || m.IsExternal || m.IsPart || p.aliases[m.Name] != "" {
+	isOwnAndNamed := !m.IsAnonymous && !m.IsExternal
+	if !isOwnAndNamed || m.IsPart || p.aliases[m.Name] != "" {
 		return nil
 	}
 
 	isNew := p.groups[m.Name] == ""
 	if stored := p.storedOf(m.Workload); stored != nil {
 		for _, v := range stored.VolumesFromImage() {
-			if v.MountPath == m.Path && v.Alias == "" && (isNew || v.Name == m.Name) {
+			hasNoOtherData := isNew || v.Name == m.Name
+			if v.MountPath == m.Path && v.Alias == "" && hasNoOtherData {
 				p.aliases[m.Name] = v.Name
 			}
 		}
@@ -176,7 +179,8 @@ func (p *placedProject) unshareAnonymous(block workload.Block) {
 		old := findVolume(stored, v.Name)
 		hasBeenShared := old != nil && old.Anonymous == workload.NotAnonymous // by an earlier version
 		isHidden := slices.ContainsFunc(mounts, func(mount string) bool { return mount != "" && strings.HasPrefix(v.MountPath, mount+"/") })
-		return p.isAnonymous(block.Name, v) && !hasBeenShared && !isHidden && !spec.ReadOnlyRoot
+		needsMount := isHidden || spec.ReadOnlyRoot
+		return p.isAnonymous(block.Name, v) && !hasBeenShared && !needsMount
 	})
 
 	if len(spec.Volumes) == 0 {
@@ -211,7 +215,8 @@ func (d *draft) addImageVolume(name, path, group string) {
 // getsImageVolumes reports whether the VOLUMEs of a workload's image become replicated volumes now.
 func (d *draft) getsImageVolumes() bool {
 	hasOneContainer := max(d.Spec.Replicas, d.Spec.StoppedReplicas) == 1 && !d.Spec.EveryCell && !d.Spec.StoppedEveryCell
-	return d.project != nil && d.project.storedOf(d.Name()) == nil && hasOneContainer && d.Spec.KeepsFiles()
+	isNewService := d.project != nil && d.project.storedOf(d.Name()) == nil
+	return isNewService && hasOneContainer && d.Spec.KeepsFiles()
 }
 
 // mountImageVolume gives a new service a volume at a path. Its name is that of an anonymous volume there, unless that name is taken.

@@ -16,7 +16,9 @@ import (
 // services that are down. A script that runs `down && pull && up` may be older than that refusal, and must not leave the site down.
 func (f *upFlags) startStored(ctx context.Context, a *client.App, project *compose.Project, failure error) error {
 	refused := a.Refused()
-	if failure == nil || len(refused) == 0 || f.DryRun || f.noStart || ctx.Err() != nil {
+	isRefused := failure != nil && len(refused) > 0
+	wouldStart := !f.DryRun && !f.noStart
+	if !isRefused || !wouldStart || ctx.Err() != nil {
 		return failure
 	}
 
