@@ -96,7 +96,7 @@ func drawSpec(t *rapid.T) (string, *Spec) {
 
 	drawWords(t, s)
 	drawPolicies(t, s)
-	for _, kind := range slices.Sorted(slices.Values(listOf(t, "unknown", 2, rapid.ByteRange(17, 0x7f)))) {
+	for _, kind := range slices.Sorted(slices.Values(listOf(t, "unknown", 2, rapid.ByteRange(tlvEdition+1, 0x7f)))) {
 		value := rapid.SliceOfN(rapid.Byte(), 0, 5).Draw(t, "value")
 		s.UnknownInformative = append(s.UnknownInformative, append([]byte{kind, byte(len(value))}, value...))
 	}

@@ -21,7 +21,7 @@ const (
 	tlvPriority          = 15 // i8
 	tlvAccepted          = 16 // names, with a space between them
 	tlvMovedImage        = 18 // two SHA-256: in the cluster, and in the registry
-	tlvEdition           = 19 // u8
+	tlvEdition           = 20 // u8; recorded specs have 19 and 21 to 24 as unknown types
 
 	tlvCritical = 0x80
 
@@ -38,7 +38,7 @@ const (
 // tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	between := func(first, last byte) bool { return first <= kind && kind <= last }
-	isInformative := between(tlvReplicationFactor, tlvAccepted) || between(tlvMovedImage, tlvEdition)
+	isInformative := between(tlvReplicationFactor, tlvAccepted) || kind == tlvMovedImage || kind == tlvEdition
 	return isInformative || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
 }
 
