@@ -36,6 +36,7 @@ var otherFiles = map[string]string{
 	"cli/images/builder/policy.go":  "the builder's settings",
 	"cli/provision/operators.go":    "a public key that the operator names",
 	"cli/provision/packages.go":     "the packages that the operator names",
+	"cli/provision/lone_package.go": "the packages that the operator names",
 	"cli/provision/secrets.go":      "the CLI's own directory",
 	"cli/volumes/volume.go":         "the argument of import",
 }
