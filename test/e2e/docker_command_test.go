@@ -136,6 +136,9 @@ func TestRootsCrontabOutlivesAMove(t *testing.T) {
 
 	h.step("Docker's own program fails on the name", func() {
 		h.expectAs("root", 1, "cd ~admin/album; docker.distrib compose up -d", "already in use")
+		h.asRoot(`docker ps --format '{{.Names}} {{.Label "com.docker.compose.service"}}'`, "album_db db", "blog-web-1 web")
+		h.asRoot(`test "$(docker ps -q -f label=com.docker.compose.service=db)" = album_db`)
+		h.expectAs("root", 1, "docker ps --format '{{.Names}} {{.Mounts}}'", "blog-web-1", "the list lacks")
 		h.asRoot("cd ~admin/album; docker compose up -d; docker ps -a | grep -c album", "album-db unchanged", "\n2")
 		h.expectAs("root", 2, "cd ~admin/album; docker compose down -v", "/usr/bin/docker.distrib volume rm album_db")
 		dumpsCurrentData()

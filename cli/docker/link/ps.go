@@ -2,13 +2,10 @@ package link
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
-	"text/tabwriter"
-	"text/template"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/docker/movedlist"
@@ -19,21 +16,18 @@ import (
 
 // listing answers `docker ps` with the containers of both Docker and Colloid.
 type listing struct {
-	list   movedlist.List // has only the containers whose names pass the filters
-	docker []string       // the command line for Docker, without a format
-	column string         // the only field to print, or "" for the table
-	all    bool
-	states []string // of the filters, or nil for any
+	list    movedlist.List // has only the containers whose names pass the filters
+	docker  []string       // the command line for Docker, without a format
+	format  psFormat
+	all     bool
+	filters psFilters
 }
 
-// The columns of `docker ps`.
-var (
-	psTitles = []string{"CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES"}
-	psFields = []string{"ID", "Image", "Command", "RunningFor", "Status", "Ports", "Names"}
-)
-
-// psFormats has the listing.column of each format that has Colloid's containers.
-var psFormats = map[string]string{"": "", "table": "", "{{.ID}}": "ID", "{{.Names}}": "Names"}
+// incomplete runs a command of Docker that lists containers, and then fails. A script must not take that list for the whole.
+type incomplete struct {
+	arguments []string
+	cause     error
+}
 
 func (r *router) ps(arguments []string) []step {
 	line, answer := r.parse("ps", arguments)
@@ -41,34 +35,25 @@ func (r *router) ps(arguments []string) []step {
 		return r.unchanged()
 	}
 
-	l := listing{all: line.isSet("all")}
+	l := listing{all: line.isSet("all"), filters: filtersOf(line.values("filter"))}
 	l.docker = slices.Concat(r.global, []string{"ps"}, line.repeat("all", "no-trunc", "filter"))
-
-	var patterns []string
-	hasOtherFilters := false
-	for _, filter := range line.values("filter") {
-		switch key, value, _ := strings.Cut(filter, "="); key {
-		case "name":
-			patterns = append(patterns, value)
-		case "status":
-			l.states = append(l.states, value)
-		default:
-			hasOtherFilters = true
-		}
-	}
-
-	l.list = withNames(r.list, patterns)
+	l.list = withNames(r.list, l.filters["name"])
 	if len(l.list) == 0 {
 		return r.unchanged()
 	}
 
-	var isKnown bool
-	l.column, isKnown = psFormats[strings.ReplaceAll(line.value("format"), " ", "")]
+	format := line.value("format")
 	if line.isSet("quiet") {
-		l.column, isKnown = "ID", true
+		format = "{{.ID}}"
 	}
-	if !isKnown || hasOtherFilters || line.refusedFlag() != "" {
-		return []step{toDocker{r.arguments, "with these flags, the list lacks the containers that have moved to Colloid; see `colloid ps -A`"}}
+
+	var err error
+	l.format, err = newFormat(format)
+	if flag := line.refusedFlag(); flag != "" {
+		err = fmt.Errorf("Colloid cannot answer --%s", flag)
+	}
+	if cause := cmp.Or(err, l.filters.check()); cause != nil {
+		return []step{incomplete{r.arguments, cause}}
 	}
 	return []step{l}
 }
@@ -92,55 +77,91 @@ func withNames(list movedlist.List, patterns []string) (matching movedlist.List)
 	return matching
 }
 
-// run prints what it can get, and fails if Docker or Colloid is missing from that.
-func (l listing) run(r *runner) error {
-	rows, dockerErr := l.dockerRows(r)
-
-	states, colloidErr := r.containerStates(l.list)
-	for _, c := range states {
-		isListedByDefault := len(l.states) == 0 && (l.all || c.IsUp())
-		if isListedByDefault || slices.Contains(l.states, c.State) {
-			rows = append(rows, []string{c.Name, c.Image, "-", "-", c.Status, c.Ports, c.Name})
+func (s incomplete) run(r *runner) error {
+	if r.hasDocker() {
+		if err := r.runDocker(s.arguments, nil, r.Output); err != nil {
+			return err
 		}
 	}
-
-	if l.column != "" {
-		for _, row := range rows {
-			fmt.Fprintln(r.Output, row[slices.Index(psFields, l.column)])
-		}
-	} else {
-		table := tabwriter.NewWriter(r.Output, 10, 1, 3, ' ', 0) // as in Docker
-		for _, row := range append([][]string{psTitles}, rows...) {
-			fmt.Fprintln(table, strings.Join(row, "\t"))
-		}
-		dockerErr = cmp.Or(dockerErr, exit.Wrap("standard output", table.Flush()))
-	}
-
-	return cmp.Or(exit.Wrap("the list lacks the containers that have moved to Colloid", colloidErr), dockerErr)
+	return lacking(s.cause)
 }
 
-// dockerRows returns Docker's containers, without those that only keep the listed names.
-func (l listing) dockerRows(r *runner) (rows [][]string, err error) {
+// lacking returns the failure of a list that lacks some of Colloid's containers, or nil for nil.
+func lacking(cause error) error {
+	return exit.Wrap("the list lacks containers that have moved to Colloid", cause)
+}
+
+// run prints what it can get, and fails if Docker or Colloid is missing from that.
+func (l listing) run(r *runner) error {
+	dockers, dockerErr := l.dockerLines(r)
+	own, colloidErr := l.colloidLines(r)
+
+	printErr := l.format.print(r.Output, append(dockers, own...))
+	return cmp.Or(lacking(colloidErr), dockerErr, exit.Wrap("standard output", printErr))
+}
+
+// These bytes separate the parts of Docker's answer, because a format may print tabs and line breaks.
+const (
+	unitSeparator   = "\x1f"
+	recordSeparator = "\x1e"
+)
+
+// dockerLines returns Docker's containers as Docker formats them, without those that only keep the listed names.
+func (l listing) dockerLines(r *runner) (lines []string, err error) {
 	if !r.hasDocker() {
 		return nil, nil
 	}
 
-	text, err := r.askDocker(append(l.docker, "--format={{."+strings.Join(psFields, "}}\t{{.")+"}}\t{{.State}}")...)
-	for line := range strings.Lines(text) {
-		row := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
-		if len(row) != len(psFields)+1 {
-			return rows, exit.Errorf(exit.Failed, "cannot read Docker's list of containers: %.80q", line)
+	asked := []string{"{{.ID}}", "{{.Names}}", "{{.State}}", l.format.text + recordSeparator}
+	text, err := r.askDocker(append(l.docker, "--format="+strings.Join(asked, unitSeparator))...)
+	for record := range strings.SplitSeq(text, recordSeparator+"\n") {
+		if record == "" {
+			continue
 		}
 
-		id, name, state := row[0], row[len(psFields)-1], row[len(psFields)]
+		parts := strings.SplitN(record, unitSeparator, len(asked))
+		if len(parts) != len(asked) {
+			return lines, exit.Errorf(exit.Failed, "cannot read Docker's list of containers: %.80q", record)
+		}
+
+		id, name, state, line := parts[0], parts[1], parts[2], parts[3]
 		if _, listed := l.list.Container(name); listed == nil {
-			rows = append(rows, row[:len(psFields)])
+			lines = append(lines, line)
 		} else if state == "running" {
 			r.warn("Docker runs a container %s too, although that name has moved to Colloid\n  Stop it with `%s`.", name,
 				cmdline.Format("docker stop %s", id))
 		}
 	}
-	return rows, err
+	return lines, err
+}
+
+// colloidLines returns the formatted containers of Colloid that pass the filters. After an error, it goes on with the others.
+func (l listing) colloidLines(r *runner) (lines []string, failure error) {
+	states, failure := r.containerStates(l.list)
+	labels := newLabelSource(r)
+
+	for _, c := range states {
+		// As in Docker, a filter for a state also finds the containers that do not run.
+		if !l.all && len(l.filters["status"]) == 0 && !c.IsUp() {
+			continue
+		}
+
+		project, listed := l.list.Container(c.Name)
+		row := psRow{state: c, label: func(name string) (*string, error) { return labels.find(project, listed, c.Image, name) }}
+		passes, err := l.filters.pass(row)
+		if err != nil || !passes {
+			failure = cmp.Or(failure, err)
+			continue
+		}
+
+		line, err := l.format.render(row)
+		if err != nil {
+			failure = cmp.Or(failure, err)
+			continue
+		}
+		lines = append(lines, line)
+	}
+	return lines, failure
 }
 
 func (r *runner) containerStates(list movedlist.List) (states []workloads.ContainerState, err error) {
@@ -149,79 +170,4 @@ func (r *runner) containerStates(list movedlist.List) (states []workloads.Contai
 		return err
 	})
 	return states, err
-}
-
-// inspection answers `docker inspect -f` for one container. A watchdog would restart a container that it cannot inspect.
-type inspection struct {
-	project   *movedlist.Project
-	container *movedlist.Container
-	format    string
-}
-
-// inspected has the fields that Colloid answers. A template that uses another one fails.
-type inspected struct {
-	State struct {
-		Running bool
-		Status  string
-		Health  *struct{ Status string }
-	}
-}
-
-func (i inspection) run(r *runner) error {
-	only := *i.project
-	only.Containers = []movedlist.Container{*i.container}
-	states, err := r.containerStates(movedlist.List{only})
-	if err != nil {
-		return err
-	}
-	if len(states) == 0 {
-		return exit.Errorf(exit.Failed, "no such container: %s\n  To create it, run `colloid up -d` in %s.", i.container.Name, i.project.Directory)
-	}
-
-	text, err := render(i.format, states[0])
-	if err != nil {
-		return exit.Errorf(exit.Failed, "%s, which cannot answer this format: %v\n  %s",
-			hasMoved(i.project, i.container), err, equivalent("inspect", i.project, i.container))
-	}
-
-	_, err = fmt.Fprintln(r.Output, text)
-	return exit.Wrap("standard output", err)
-}
-
-// render applies a format of `docker inspect` to a container.
-func render(format string, c workloads.ContainerState) (string, error) {
-	var document inspected
-	document.State.Running = c.IsUp()
-	document.State.Status = c.State
-	if c.Health != "" {
-		document.State.Health = &struct{ Status string }{c.Health}
-	}
-
-	parsed, err := template.New("format").Funcs(template.FuncMap{"json": encodeField}).Parse(format)
-	if err != nil {
-		return "", err
-	}
-
-	var text strings.Builder
-	if err := parsed.Execute(&text, document); err != nil {
-		return "", err
-	}
-
-	// A script would take a part of Docker's document for the whole.
-	if format == "json" || strings.Contains(text.String(), "{"+fmt.Sprint(document.State.Running)+" ") {
-		return "", errWholeObject
-	}
-	return text.String(), nil
-}
-
-var errWholeObject = errors.New("it prints more than single fields")
-
-func encodeField(value any) (string, error) {
-	switch value := value.(type) {
-	case bool:
-		return fmt.Sprint(value), nil
-	case string:
-		return fmt.Sprintf("%q", value), nil // a state is a plain word
-	}
-	return "", errWholeObject
 }

@@ -1,7 +1,6 @@
 package link
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -63,7 +62,12 @@ func describe(s step) string {
 				names = append(names, c.Name)
 			}
 		}
-		return fmt.Sprint(cmp.Or(s.column, "table"), " of ", names)
+		if s.format.isDefault {
+			return fmt.Sprint("table of ", names)
+		}
+		return fmt.Sprint(strings.Trim(s.format.text, "{.}"), " of ", names)
+	case incomplete:
+		return "fail after docker " + strings.Join(s.arguments, " ")
 	}
 	return fmt.Sprintf("%T", s)
 }
@@ -177,9 +181,9 @@ func TestRoutes(t *testing.T) {
 		{"docker container ls -aqf name=^/forge$ -f status=running", "ID of [forge]"},
 		{"docker ps --format {{.Names}} --filter name=album", "Names of [album_db album-web-1]"},
 		{"docker ps -q -f name=other -f label=a", "docker"},
-		{"docker ps -q -f label=a", "warn, docker"},
-		{"docker ps --format json", "warn, docker"},
-		{"docker ps -l", "warn, docker"},
+		{"docker ps -q -f volume=a", "fail after docker"},
+		{"docker ps --format json", "fail after docker"},
+		{"docker ps -l", "fail after docker"},
 
 		{"docker pull -q --platform linux/amd64 forge", "docker, and send [forge]"},
 		{"docker image tag forge:2 forge:latest", "docker, and send [forge:latest]"},
