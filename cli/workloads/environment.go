@@ -32,6 +32,11 @@ func fetchSources(a *client.App, project *filetree.Project, d *draft, block work
 		return fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
 	}
 
+	d.asSaved, err = encodeAsSaved(project, environment, block)
+	if err != nil {
+		return fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
+	}
+
 	d.Environment = plain
 	d.Spec.EnvironmentDigest = [32]byte{1} // a placeholder, until the hosts have agreed on the digest
 	return nil

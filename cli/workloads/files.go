@@ -138,6 +138,7 @@ type draft struct {
 	resolved     *operator.Resolved // the argument of pin, or nil
 	vouched      []string           // see signedImages
 	project      *placedProject     // nil unless it is a Compose service
+	asSaved      []byte             // see encodeAsSaved
 	unmounted    []string           // the VOLUMEs of its image at which it mounts nothing
 
 	isLocal       bool                // its file forbids asking a registry
@@ -174,6 +175,12 @@ func (f fileFlags) complete(ctx context.Context, s *client.Session, all []draft)
 
 	for i := range all {
 		if err := all[i].mountImageVolumes(s); err != nil {
+			return goal, nil, err
+		}
+		if bases[i] != all[i].Key {
+			continue
+		}
+		if err := all[i].keepSavedSecrets(s, client.SpecsIn(stored.Get(bases[i]))); err != nil {
 			return goal, nil, err
 		}
 	}

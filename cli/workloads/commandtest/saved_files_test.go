@@ -22,7 +22,13 @@ func TestSecretFileFromWindowsHasTheSameValue(t *testing.T) {
 
 	apply("one\ntwo\n", "created")
 	apply("\ufeffone\r\ntwo\r\n", "unchanged")
-	apply("one\r\nthree\r\n", "updated")
+
+	// An earlier version has stored the carriage return. The secret changes only with its file.
+	d.Run(`spread web { image a; secret KEY from literal "one\r" }`, "apply", "-f", "-").Expect(t, exit.OK, "web updated\n")
+	apply("one\r\n", "unchanged")
+	const withAnother = "spread web { image a; secret KEY from file key; secret OTHER from literal a }"
+	d.Run(withAnother, "apply", "-f", "-").ExpectError(t, exit.Usage, "Windows line endings")
+	apply("one\n", "updated")
 }
 
 func TestOnlyADeployedServiceKeepsAValueThatYAMLAlters(t *testing.T) {
