@@ -17,6 +17,7 @@ var pollers = map[string]string{
 	"cli/workloads/events.go":          "a display that refreshes",
 	"cli/provision/machine.go":         "a host that is being installed or restarted",
 	"cli/deploy/hold.go":               "a heartbeat",
+	"cli/volumes/pass.go":              "a heartbeat",
 	"cli/security/audit.go":            "a file",
 	"cli/security/control_epoch.go":    "a member of the control plane",
 	"cli/volumes/transfer.go":          "repeats an interrupted download",
