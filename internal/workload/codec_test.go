@@ -171,7 +171,7 @@ func TestUnknownRecords(t *testing.T) {
 	for _, records := range [][]byte{
 		{0x20, 0},
 		{0x20, 2, 1, 2, 0x20, 0, 0x7f, 1, 9},
-		{tlvStopGrace, 2, 0, 1, 0x11, 0, tlvCommand, 1, 'x'}, // an unknown record between known ones
+		{tlvStopGrace, 2, 0, 1, 0x20, 0, tlvCommand, 1, 'x'}, // an unknown record between known ones
 	} {
 		encoded := patched(t, records...)
 		s, err := Decode(encoded)
