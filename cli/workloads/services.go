@@ -1,7 +1,9 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"path"
 	"slices"
@@ -14,6 +16,7 @@ import (
 	"colloid.net/cli/images"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/operator"
 )
 
 // setImageVolumes records the paths that an image declares with VOLUME, and finds those that are not mounted.
@@ -43,8 +46,8 @@ func (d *draft) setImageVolumes(declared []string) {
 }
 
 // inspectPinnedImages finds the VOLUMEs of the new images that services name by their digest. Such an image needs no
-// registry to be applied, so a failure is only a warning.
-func inspectPinnedImages(tags *images.TagResolver, stored *client.Registers, all []draft) {
+// registry to be applied, unless its service is new: only the first deploy can give it volumes at those paths.
+func inspectPinnedImages(tags *images.TagResolver, stored *client.Registers, all []draft) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 
@@ -58,13 +61,20 @@ func inspectPinnedImages(tags *images.TagResolver, stored *client.Registers, all
 		}
 
 		resolved, err := tags.Inspect(ctx, d.Spec.Image+"@"+client.ImageDigest(d.Spec))
-		if err == nil {
+		switch {
+		case err == nil:
 			d.setImageVolumes(resolved.Volumes)
-		} else {
+		case d.getsImageVolumes():
+			remedy := cmp.Or(images.RemedyFor(d.Spec.Image, operator.CauseOf(err)),
+				"\n  Try again once the registry supplies that digest, or send the image with `colloid images push`.")
+			problem := fmt.Sprintf("%s: %s: cannot read which VOLUMEs the image declares: %v%s", d.Place, d.Name(), err, remedy)
+			return &exit.Error{Code: exit.Failed, Lines: []string{problem, "nothing was written"}}
+		default:
 			d.addNote("warning: %s: cannot read which VOLUMEs the image declares: %v\n"+
 				"  Mount a volume wherever the image keeps data. Otherwise an update may discard that data.", d.Name(), err)
 		}
 	}
+	return nil
 }
 
 // selectServices returns the blocks of the named services and of their dependencies, or all if there are no names.

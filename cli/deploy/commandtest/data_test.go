@@ -296,3 +296,26 @@ func TestRefusedUpStartsTheStoredRelease(t *testing.T) {
 		t.Errorf("the alarm about %q outlasts a deploy", refused)
 	}
 }
+
+func TestANewServiceNeedsTheVolumesOfItsPinnedImage(t *testing.T) {
+	pinned := func(digit string) string {
+		return strings.Replace(service("db", ""), "postgres:1", "postgres:1@sha256:"+strings.Repeat(digit, 64), 1)
+	}
+
+	l := newLaptop(t)
+	l.Runnerd.Volumes = []string{"/data"}
+	l.Runnerd.LacksDigests = true
+	l.run(up, pinned("a")).ExpectError(t, exit.Failed, "cannot read which VOLUMEs", "colloid images push", "nothing was written")
+	if keys := l.WorkloadKeys(); len(keys) > 0 {
+		t.Errorf("the cluster has got %s", keys)
+	}
+
+	l.Runnerd.LacksDigests = false
+	l.must(up, pinned("a"))
+	l.expectVolumes(database, "shop-db-data:/data")
+
+	// An update gets no further volume, so it needs no registry.
+	l.Runnerd.LacksDigests = true
+	l.must(up, pinned("b"))
+	l.expectVolumes(database, "shop-db-data:/data")
+}
