@@ -8,7 +8,6 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 )
 
 // chooseDirect decides whether a proxy gets its clients without the edge. Only a new proxy does so unasked, because the rules of a
@@ -24,7 +23,7 @@ func (p *planner) chooseDirect(st *Step) {
 		st.Spec.Direct = st.Spec.Direct && !p.view.hasRoutes
 	default:
 		seesAllRoutes := p.view.Operator.Role != trust.RoleDeploy
-		st.Spec.Direct = seesAllRoutes && !p.view.hasRoutes && hasOneVersion(p.view.Status)
+		st.Spec.Direct = seesAllRoutes && !p.view.hasRoutes && !p.view.isUpgrading()
 	}
 }
 
@@ -48,17 +47,6 @@ func (v *View) willHaveRoutes(goal Goal) bool {
 		}
 	}
 	return false
-}
-
-// hasOneVersion reports whether no upgrade is under way. A host that has yet to get it could not read a direct proxy.
-func hasOneVersion(status *api.Status) bool {
-	versions := map[string]bool{}
-	for _, cell := range status.Cells {
-		if cell.State != api.MemberGone && cell.Version != "" {
-			versions[cell.Version] = true
-		}
-	}
-	return len(versions) <= 1
 }
 
 // gainsRoute reports whether a step makes a workload need an edge.

@@ -63,7 +63,7 @@ const (
 	CodeVIPTaken      Code = "vip-taken"      // two workloads claim one port of a virtual IP
 	CodeVIPTarget     Code = "vip-target"     // a virtual IP leads to an undeclared port
 	CodePortTaken     Code = "port-taken"     // a published port belongs to another workload or to the edge
-	CodePortFamilies  Code = "port-families"  // a host may be too old for a port of one IP version
+	CodeMixedVersions Code = "mixed-versions" // a host may be too old to read a definition
 	CodeGroupPort     Code = "group-port"     // two services need the same port of the host that they share
 	CodeAuthService   Code = "auth-service"   // the edges could not reach a forward_auth service
 	CodeSourceNetwork Code = "source-network" // a copy can reach its original

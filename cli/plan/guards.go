@@ -64,7 +64,7 @@ var guards = []guard{
 	{code: CodeVIPTaken, level: LevelRefuse, concerns: isRedefined, check: checkVIPs},
 	{code: CodeGroupPort, level: LevelRefuse, concerns: isRedefined, check: checkGroupPorts},
 	{code: CodePortTaken, level: LevelRefuse, concerns: addsPort, check: checkPorts},
-	{code: CodePortFamilies, level: LevelRefuse, concerns: choosesFamilies, check: checkFamiliesAreKnown, sparesRestores: true},
+	{code: CodeMixedVersions, level: LevelRefuse, concerns: isRedefined, check: checkHostsCanRead, sparesRestores: true},
 
 	// A restore lists the routes that it opens, and asks.
 	{code: CodeGuardLost, level: LevelRefuse, concerns: isRedefined, check: checkReturningRoutes, accept: accept.OpenPorts, sparesRestores: true},

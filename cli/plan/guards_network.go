@@ -162,30 +162,6 @@ func checkPorts(j *judge, st *Step) []string {
 	return checkEdgePorts(j.view.Status, st)
 }
 
-// choosesFamilies reports whether a step is the first of its workload with a port on 0.0.0.0 or [::].
-func choosesFamilies(st *Step) bool {
-	return st.isRedefined && st.Spec.ChoosesFamilies() && !slices.ContainsFunc(st.previous, revision.ChoosesFamilies)
-}
-
-// checkFamiliesAreKnown refuses such a port during an upgrade. An older host could not read the spec, and would neither run the
-// service nor publish its ports. If all hosts are that old, they refuse the write themselves.
-func checkFamiliesAreKnown(j *judge, st *Step) []string {
-	var versions []string
-	for _, cell := range j.view.Status.Cells {
-		if cell.State != api.MemberGone && cell.Version != "" && !slices.Contains(versions, cell.Version) {
-			versions = append(versions, cell.Version)
-		}
-	}
-	if len(versions) < 2 {
-		return nil
-	}
-
-	slices.Sort(versions)
-	return fault("%s binds a port to 0.0.0.0 or [::], but the hosts run different versions of Colloid (%s), and an older one may not understand that\n"+
-		"  Finish the upgrade with `colloid cells upgrade`. For a port on both IPv4 and IPv6, you can also leave out the address.",
-		st.Name(), strings.Join(versions, ", "))
-}
-
 // checkEdgePorts refuses a port with mode=host that an edge has on every host, because its container could start nowhere.
 func checkEdgePorts(status *api.Status, st *Step) []string {
 	if status.Ingress == nil {

@@ -178,12 +178,9 @@ func scenarios() []scenario {
 			before: publisher + db(""), after: db(port), through: allUpdates,
 		},
 		{
-			code: plan.CodePortFamilies, level: refuse, says: "different versions",
+			code: plan.CodeMixedVersions, level: refuse, says: "different versions",
 			before: db(""), after: db("port 0.0.0.0:8080:80"), through: []string{apply, dryRun, fromFile, rollback},
-			prepare: adjust(func(s *api.Status) {
-				s.Cells[0].Version = "0.2.0"
-				s.Cells = append(s.Cells, api.CellInfo{ID: "00000000000000ff", State: api.MemberAlive, Version: "0.1.0"})
-			}),
+			prepare: adjust(addOlderHost),
 		},
 		{
 			code: plan.CodeOtherProject, level: refuse, says: "exists outside this project",
