@@ -47,17 +47,23 @@ func featuresScript() string {
 // checkFormat returns an error unless a release of a format can guard and read what a host has. features is the output of
 // featuresScript. session is nil if the host's daemon is down, which must not prevent its repair.
 func checkFormat(format int, features string, session *client.Session) error {
-	var obstacles []error
+	var obstacles []string
 	for i, feature := range hostFeatures {
 		if feature.format > format && slices.Contains(strings.Fields(features), strconv.Itoa(i)) {
-			obstacles = append(obstacles, errors.New(feature.text))
+			obstacles = append(obstacles, feature.text)
 		}
 	}
 
 	if session != nil {
-		obstacles = append(obstacles, checkSpecs(format, session))
+		if err := checkSpecs(format, session); err != nil {
+			obstacles = append(obstacles, err.Error())
+		}
 	}
-	return errors.Join(obstacles...)
+
+	if len(obstacles) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(obstacles, output.Detail+"Also, "))
 }
 
 // checkSpecs names the workloads that a release of a format would stop, because it cannot read them.
@@ -89,7 +95,7 @@ func checkSpecs(format int, session *client.Session) error {
 }
 
 // checkRelease refuses a release that cannot guard or read what the host has. The packages of formats 1 and 2 do not check that.
-func (h *plannedHost) checkRelease(ctx context.Context, installed string, session *client.Session) error {
+func (u *upgrade) checkRelease(ctx context.Context, h *plannedHost, installed string, session *client.Session) error {
 	format, err := h.formatOf(ctx, h.release, installed)
 	if err != nil || format >= version.Format {
 		return err
@@ -99,8 +105,20 @@ func (h *plannedHost) checkRelease(ctx context.Context, installed string, sessio
 	if err != nil {
 		return err
 	}
-	if err := checkFormat(format, features, session); err != nil {
-		return fmt.Errorf("version %s is too old: %w", h.release.version, err)
+	return u.checkEarlierFormat(h.release, installed, checkFormat(format, features, session))
+}
+
+// checkEarlierFormat decides about a release that may have an earlier format than this CLI. obstacle is the result of checkFormat.
+func (u *upgrade) checkEarlierFormat(r *release, installed string, obstacle error) error {
+	isGuess := r.source.isFile()
+	switch {
+	case obstacle != nil && isGuess:
+		return fmt.Errorf("a single package does not show whether version %s can guard and read what the host has\n"+
+			"  Pass the directory of its release, which has %s, to --packages.", r.version, installerName)
+	case obstacle != nil:
+		return fmt.Errorf("version %s is too old: %w", r.version, obstacle)
+	case !isGuess && installed == version.String() && !u.allowsOlder: // formats have an order even if the versions have none
+		return downgradeRefusal(r, installed)
 	}
 	return nil
 }

@@ -118,7 +118,7 @@ func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster
 	text, _ := h.run(ctx, nil, "colloid --version") // a broken installation must remain replaceable
 	installed := strings.TrimSpace(strings.TrimPrefix(text, "colloid "))
 	if isOlder(h.release.version, installed) && !u.allowsOlder {
-		return fmt.Errorf("it has %.40s, and %s is older\n  To go back, use --allow-downgrade.", installed, h.release.version)
+		return downgradeRefusal(h.release, installed)
 	}
 
 	current := "not running"
@@ -137,11 +137,15 @@ func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster
 		return nil
 	}
 
-	if err := h.checkRelease(ctx, installed, session); err != nil {
+	if err := u.checkRelease(ctx, h, installed, session); err != nil {
 		return err
 	}
 	h.app.Data("%s: %s -> %s", h.destination, current, h.release.version)
 	return nil
+}
+
+func downgradeRefusal(r *release, installed string) error {
+	return fmt.Errorf("it has %.40s, and %s is older\n  To go back, use --allow-downgrade.", installed, r.version)
 }
 
 var versionPattern = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+)+)(?:[~-]([a-z][0-9A-Za-z.]*))?`)

@@ -75,6 +75,8 @@ func TestVersionsRefuseWhatTheyCannotDo(t *testing.T) {
 	u.step("downgrades", func() {
 		const downgrade = "colloid cells upgrade --force --allow-downgrade --packages "
 		u.asRoot(downgrade + "/opt/newest --dry-run")
+		u.refuses("colloid cells upgrade --dry-run --packages /opt/newest", "is older", "--allow-downgrade")
+		u.refuses(downgrade+"/opt/newest/colloid_*.deb --dry-run", "Pass the directory of its release")
 
 		// This package is today's, but claims to have the first format.
 		u.asRoot(`dpkg-deb -R /opt/new/colloid_*.deb first; sed -i s/^release_format=.*/release_format=1/ first/DEBIAN/preinst || true
