@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/host/launcher"
 )
 
@@ -115,5 +116,24 @@ func TestAnInvalidLineIsReportedOnceForAllHosts(t *testing.T) {
 
 	if text := unchanged(problems...).Error(); strings.Count(text, "bpfd.policy:1:1: xdp") != 1 {
 		t.Errorf("got %q", text)
+	}
+}
+
+func TestOptionsOfARegistryAddUp(t *testing.T) {
+	const other = "registry b.example { http true }"
+	f := &file{name: "runnerd.policy", text: other + "\n", machine: &machine{app: &client.App{}}}
+	block := clusterfile.Policy{"runnerd": {other}}
+	for _, options := range []string{"private true", "ca /old.pem", "ca /new.pem", "private true"} {
+		e := policyEdit{policy: "runnerd", removes: func(statement) bool { return false }}
+		e.added = []statement{named(t, "registry a.example { "+options+" }")}
+		if err := e.editHostFile(f); err != nil {
+			t.Fatal(err)
+		}
+		e.edit(&change{}, block, e.added)
+	}
+
+	want := []string{other, "registry a.example { private true; ca /new.pem }"}
+	if f.text != strings.Join(want, "\n")+"\n" || !slices.Equal(block["runnerd"], want) {
+		t.Errorf("the host has %q, and the cluster file %q, want %q", f.text, block["runnerd"], want)
 	}
 }

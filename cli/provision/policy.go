@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/workload/syntax"
 )
 
 const policyHelp = `HELPER names a file in /etc/colloid, such as runnerd for runnerd.policy. The command edits the cluster file and
@@ -262,6 +263,11 @@ func (e *policyEdit) editHostFile(f *file) error {
 
 	err := f.remove(func(s statement) bool { return e.removes(s) && !hasText(added, s.text) })
 	for _, s := range added {
+		isExtended := func(earlier statement) bool { return e.extends(s, earlier) }
+		if at := slices.IndexFunc(f.statements(), isExtended); at >= 0 {
+			s = s.withOptionsOf(f.statements()[at].text)
+			err = cmp.Or(err, f.remove(isExtended))
+		}
 		f.add(s)
 	}
 	return err
@@ -345,8 +351,40 @@ func (e *policyEdit) edit(c *change, block clusterfile.Policy, added []statement
 	})
 
 	for _, s := range added {
+		isExtended := func(template string) bool { return !isSame(template, s) && e.extends(s, c.reveal(template)) }
+		if at := slices.IndexFunc(block[e.policy], isExtended); at >= 0 {
+			block[e.policy][at] = s.withOptionsOf(block[e.policy][at]).text
+			continue
+		}
+
 		if !slices.ContainsFunc(block[e.policy], func(template string) bool { return isSame(template, s) }) {
 			block[e.policy] = append(block[e.policy], c.conceal(e.policy, s.text))
 		}
 	}
+}
+
+// extends reports whether an added statement gives further options to an earlier one. A registry may need several options, of which
+// each failed pull names only the next.
+func (e *policyEdit) extends(added, earlier statement) bool {
+	isRegistry := e.policy == "runnerd" && added.startsWith("registry")
+	return isRegistry && slices.Equal(added.words, earlier.words) && added.text != earlier.text
+}
+
+// withOptionsOf returns s with those options of an earlier statement that s does not set.
+func (s statement) withOptionsOf(earlier string) statement {
+	merged, err := clusterfile.ParseStatement(earlier)
+	added, errAdded := clusterfile.ParseStatement(s.text)
+	if err != nil || errAdded != nil {
+		return s
+	}
+
+	for _, option := range added.Body {
+		at := slices.IndexFunc(merged.Body, func(other syntax.Statement) bool { return other.Name == option.Name })
+		if at >= 0 {
+			merged.Body[at] = option
+		} else {
+			merged.Body = append(merged.Body, option)
+		}
+	}
+	return newStatement(merged)
 }
