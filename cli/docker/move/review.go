@@ -116,7 +116,13 @@ func (m *Move) section(title string, lines []string) {
 		m.app.Talk("%s", title)
 	}
 	for _, line := range lines {
-		m.app.Talk("  %s", strings.ReplaceAll(line, "\n", "\n  "))
+		first, details, _ := strings.Cut(line, output.Detail)
+		m.app.Talk("  %s", first)
+		for detail := range strings.SplitSeq(details, output.Detail) {
+			if detail != "" {
+				m.app.Talk("    %s", detail)
+			}
+		}
 	}
 }
 
