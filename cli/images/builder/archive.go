@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -16,6 +17,10 @@ import (
 
 	"colloid.net/internal/imagearchive"
 )
+
+// ErrIncomplete is the error for an archive that lacks a part of its image. containerd's store does not download a layer that it has
+// unpacked for another image. If the two images compress that layer differently, it can run both, but save only the first.
+var ErrIncomplete = errors.New("the image was saved without some of its layers")
 
 // Image is the image in an archive from Save.
 type Image struct {
@@ -57,7 +62,7 @@ func ReadArchive(archive *io.SectionReader) (*Image, error) {
 	for _, name := range append(images[0].Layers, images[0].Config) {
 		content, err := files.Open(name)
 		if err != nil {
-			return nil, err
+			return nil, ErrIncomplete
 		}
 
 		blob, err := newBlob(layerType(content), content)

@@ -255,6 +255,18 @@ func TestMoveRunsNoOtherCodeThanDocker(t *testing.T) {
 		}
 	})
 
+	t.Run("saved without a layer", func(t *testing.T) {
+		d, digest := imageShop{containerd: true, isPulled: true}.start(t)
+		d.write("image.tar", savedImage("one", map[string]string{
+			"index.json": indexOf(digest, true), "manifest.json": `[{"Config": "config.json", "Layers": ["absent"]}]`,
+		}))
+		d.moveWith().ExpectError(t, exit.OK, "cannot save all layers", "has moved")
+		if !slices.Equal(d.Runnerd.Pulled, []string{privateName + "@" + digest}) {
+			t.Errorf("the host has pulled %q", d.Runnerd.Pulled)
+		}
+		d.expectUpdate()
+	})
+
 	t.Run("other tag", func(t *testing.T) {
 		d, _ := imageShop{isPulled: true, service: "image: 'example.org/team/web:${TAG:-latest}'"}.start(t)
 		d.moveWith("--force").ExpectError(t, exit.Usage, "runs the image "+privateName, "example.org/team/web:latest")
