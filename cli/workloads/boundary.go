@@ -118,7 +118,7 @@ func (b boundary) findVolumes(all []compose.Resource, status *api.Status, member
 	for _, v := range unmounted {
 		groups, problems := b.sharedGroups(v)
 		claims[v.Name] = groups
-		found.problems = append(found.problems, problems...)
+		found.problems = slices.Concat(found.problems, problems, b.checkAliases(v))
 	}
 
 	for _, group := range b.availableGroups(status) {
@@ -185,6 +185,21 @@ func (b boundary) sharedGroups(v compose.Resource) (groups, problems []string) {
 		}
 	}
 	return groups, problems
+}
+
+// checkAliases refuses the name under which another project mounts the volume of an image's VOLUME. That volume is stored under its
+// first name, so the project would get a new and empty one.
+func (b boundary) checkAliases(v compose.Resource) []string {
+	for _, r := range b.others {
+		at := slices.IndexFunc(r.Volumes, func(other workload.Volume) bool { return other.Alias == v.Name })
+		if at < 0 || !v.IsExplicit || b.isForeignPlant(r.group, v.Name) {
+			continue
+		}
+
+		return []string{fmt.Sprintf("project %s keeps the volume %s under the name %s\n"+
+			"  To share the volume, write `volumes: {%s: {name: %[3]s}}`.", r.project, v.Name, r.Volumes[at].Name, v.Key)}
+	}
+	return nil
 }
 
 // availableGroups returns the groups that the project uses, and those that no project uses, as after `colloid delete`.

@@ -93,6 +93,7 @@ func (p *placedProject) takeOver(s *client.Session, m compose.VolumeMount) error
 			hasNoOtherData := isNew || v.Name == m.Name
 			if v.MountPath == m.Path && v.Alias == "" && hasNoOtherData {
 				p.aliases[m.Name] = v.Name
+				s.App.TalkOnce("the volume %s gets the data of %s, and keeps that name in `colloid volumes`", m.Name, v.Name)
 			}
 		}
 		return nil

@@ -319,3 +319,24 @@ func TestANewServiceNeedsTheVolumesOfItsPinnedImage(t *testing.T) {
 	l.must(up, pinned("b"))
 	l.expectVolumes(database, "shop-db-data:/data")
 }
+
+func TestAnotherProjectGetsNoEmptyVolumeUnderAnAlias(t *testing.T) {
+	backup := func(volume string) string {
+		return fmt.Sprintf("name: backup\nservices: {tool: {image: '%s/a:1', tmpfs: [/data], volumes: ['in:/in']}}\nvolumes: {in: {%s}}", registry, volume)
+	}
+
+	l := withVolume(t, "")
+	named := service("db", "volumes: ['data:/data']")
+	l.run(up, named).ExpectError(t, exit.OK, "the volume shop-data gets the data of shop-db-data")
+
+	for _, volume := range []string{"name: shop_data", "name: shop_data, external: true"} {
+		l.run(up, backup(volume)).ExpectError(t, exit.Usage, "project shop keeps the volume shop-data", "{in: {name: shop-db-data}}")
+	}
+
+	l.must(up, backup("name: shop-db-data"))
+	l.expectVolumes("stateful.backup-tool", "shop-db-data:/in")
+	if group := l.Held("stateful.backup-tool").Group; group != "shop-db-data" {
+		t.Errorf("the other project is in the group %s", group)
+	}
+	l.run(up, named).Expect(t, exit.OK, "shop-db unchanged\n")
+}
