@@ -227,7 +227,7 @@ func (l *laptop) installBuilder() {
 	_ = archive.Close()
 
 	l.write("image.tar", saved.String())
-	l.write("docker", "#!/bin/sh\n[ $1 != save ] || /bin/cp image.tar $3\n")
+	l.write("docker", "#!/bin/sh\n[ $1 != save ] || /bin/cat image.tar\n")
 	_ = os.Chmod("docker", 0o700)
 }
 
@@ -585,9 +585,15 @@ func TestCommandsWorkWhileOneHostIsDown(t *testing.T) {
 					continue
 				}
 
+				// The key leaves the roster, but the absent host's policy may still let that key run commands.
+				want := exit.OK
+				if strings.Contains(script, "trust rm") {
+					want = exit.Failed
+				}
+
 				c := l.cluster()
 				c.Down = []string{host}
-				if effects, r := l.effects(c, script); r.Exit != exit.OK || len(effects) == 0 {
+				if effects, r := l.effects(c, script); r.Exit != want || len(effects) == 0 {
 					t.Errorf("%s without %s: %+v", script, host, r)
 				}
 			}
@@ -642,7 +648,7 @@ func TestWorkloadOfARemovedKeyIsDeletedThroughAnyHost(t *testing.T) {
 
 func TestBuildGetsNoGitCredentials(t *testing.T) {
 	l := newLaptop(t)
-	l.write("docker", "#!/bin/sh\n[ $1 != save ] || /bin/cp image.tar $3\n"+
+	l.write("docker", "#!/bin/sh\n[ $1 != save ] || /bin/cat image.tar\n"+
 		"[ $1 != build ] || { for context; do :; done; /bin/grep -rh . $context >seen; echo $context >context; }\n")
 	l.write("ci/compose.yaml", "services:\n  web: {build: .}\n")
 	l.write("ci/.git/HEAD", "ref: refs/heads/main")
