@@ -90,12 +90,37 @@ func (r *reboot) selectHosts(names []string) (named []ssh.Destination, err error
 	}
 
 	named, err = client.Destinations(names)
-	for _, name := range named {
-		if !slices.ContainsFunc(r.target.Cells, func(d ssh.Destination) bool { return isSameHost(d, name) }) {
+	for i, name := range named {
+		if slices.ContainsFunc(r.target.Cells, func(d ssh.Destination) bool { return isSameHost(d, name) }) {
+			continue
+		}
+
+		index := r.indexOfHostname(name.Host)
+		if index < 0 {
 			return nil, exit.Errorf(exit.Usage, "context %s has no host %s\n  List the contexts and their hosts with `colloid context ls`.", r.target.Name, name)
 		}
+		named[i] = r.target.Cells[index]
 	}
 	return named, err
+}
+
+// indexOfHostname returns the place among the context's hosts of the name that `colloid cells` shows, or -1. The context may know
+// that host by its address, as after `colloid init localhost`.
+func (r *reboot) indexOfHostname(name string) int {
+	index := -1
+	_ = r.app.With(func(s *client.Session) error { // without an answer, the name is unknown
+		status, err := s.Status()
+		if err != nil {
+			return err
+		}
+
+		cell, err := client.FindCell(status.Cells, name)
+		if err == nil && cell.Hostname == name {
+			index = slices.IndexFunc(r.target.Cells, func(d ssh.Destination) bool { return r.target.IDs[d] == cell.ID })
+		}
+		return err
+	})
+	return index
 }
 
 func (r *reboot) surveyOne(ctx context.Context, destination ssh.Destination) (*rebootHost, error) {

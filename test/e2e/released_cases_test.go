@@ -65,6 +65,10 @@ func TestVersionsRefuseWhatTheyCannotDo(t *testing.T) {
 		}
 	})
 
+	u.step("the remedy, with the host's name in that note", func() {
+		u.asRoot("colloid cells reboot host1 --dry-run", "drain, reboot")
+	})
+
 	u.step("an old holder", func() {
 		u.refuses("cd /srv/notes; colloid volumes attach", "earlier version", "colloid stop")
 		u.in("notes", "colloid stop; colloid volumes attach; colloid start")
