@@ -533,7 +533,10 @@ func (l *laptop) withstand(t *testing.T, host, script string) {
 		if !strings.HasPrefix(script, "!") {
 			continue
 		}
-		if r.Exit != exit.OK || len(got) != len(want) {
+
+		// trust rm removes the key, and then reports the host whose policy it could not read.
+		lacksPolicy := strings.Contains(script, "trust rm") && strings.Contains(r.Errors, "cannot read the policy of every host")
+		if (r.Exit != exit.OK && !lacksPolicy) || len(got) != len(want) {
 			t.Errorf("if %s, it fails: %+v", lie.name, r)
 		} else if !reflect.DeepEqual(valuesOf(c), valuesOf(honest)) {
 			t.Errorf("if %s, it succeeds without effect", lie.name)
