@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/images/registry"
 	"colloid.net/cli/output"
@@ -149,12 +150,19 @@ func (t *TagResolver) lookUp(ctx context.Context, request operator.Request) (*op
 	}
 
 	chosen, isConfirmed := agree(first, t.askPeers(ctx, request), t.IsStrict())
-	if chosen.isFromRegistry() && !isConfirmed && !request.DigestOnly { // such a digest is only compared, and never signed
+	isTrusted := isConfirmed || t.isThisMachine(chosen.host)
+	if chosen.isFromRegistry() && !isTrusted && !request.DigestOnly { // such a digest is only compared, and never signed
 		t.app.Talk("warning: only %s could resolve %s, so nothing confirms its digest; on this machine: %s",
 			chosen.host, reference, output.Printable(ownErr.Error()))
 	}
 
 	return chosen.resolved, chosen.err
+}
+
+// isThisMachine reports whether an answer's host is the one on which this command runs, as after `colloid init localhost`.
+func (t *TagResolver) isThisMachine(host string) bool {
+	target, _ := t.app.Target()
+	return target != nil && slices.ContainsFunc(target.Cells, func(d ssh.Destination) bool { return d.String() == host && target.IsLocal(d) })
 }
 
 func collectAnswer(ask func(each func(operator.Reply)) error) answer {
