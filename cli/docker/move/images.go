@@ -212,8 +212,15 @@ func isRefusal(err error) bool {
 }
 
 func (m *Move) refuseWithoutUpdates(d plan.Desired, cause error) {
+	remedy := images.RemedyFor(d.Spec.Image, operator.CauseOf(cause))
+
+	// containerd's store also records a local image as pulled, once a build has used it as its base.
+	if m.hasContainerdStore && operator.CauseOf(cause) == operator.CauseLogin {
+		remedy += "\n  If the image was made on this host, give its service `pull_policy: never` instead."
+	}
+
 	m.survey.refuseUntil(accept.NoUpdates, "Colloid cannot pull %s, so %s would get no updates: %v%s", d.Spec.Image,
-		m.Project.ServiceOf(d.Name()), cause, images.RemedyFor(d.Spec.Image, operator.CauseOf(cause)))
+		m.Project.ServiceOf(d.Name()), cause, remedy)
 }
 
 // checkUpdates refuses an image that Docker has pulled from a registry that refuses runnerd, and reports whether it has done so.

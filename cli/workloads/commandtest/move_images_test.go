@@ -115,6 +115,9 @@ func TestMoveKeepsThePrivateImagesUpdates(t *testing.T) {
 			d, _ := s.start(t)
 			d.Runnerd.Registry = needsLogin
 			d.moveWith("--force").ExpectError(t, exit.Usage, "colloid images login example.org", "read-only token", "--accept no-updates")
+			if s.containerd {
+				d.moveWith().ExpectError(t, exit.Usage, "pull_policy: never")
+			}
 			d.expectChanges()
 
 			d.Runnerd.Registry = nil
