@@ -58,7 +58,7 @@ func (in *incoming) has(sequence uint32) bool {
 // room grows the buffer to hold a sequence. It returns false if that is outside the window.
 func (in *incoming) room(sequence uint32) bool {
 	span := int(sequence-in.read) + 1
-	if span > WindowMax {
+	if span > int(in.window()) {
 		return false
 	}
 
@@ -76,6 +76,15 @@ func (in *incoming) room(sequence uint32) bool {
 	}
 
 	return true
+}
+
+// window returns how many datagrams may wait for the reader. A stream whose reader never starts holds only half as many. The limit
+// also applies to the sender's probes, which would otherwise fill the other half one by one.
+func (in *incoming) window() uint32 {
+	if in.read <= WindowMax/2 {
+		return WindowMax / 2
+	}
+	return WindowMax
 }
 
 // place stores a slot and advances cum.
@@ -205,13 +214,7 @@ func (s *Stream) advanced() {
 func (s *Stream) credit() uint32 {
 	in := &s.in
 	free := s.mux.pool.available() / 2
-
-	// A stream whose reader never starts holds only half as much memory.
-	window := uint32(WindowMax)
-	if in.read <= WindowMax/2 {
-		window /= 2
-	}
-	return min(in.read-1+window, in.cum+uint32(max(free, windowInitial)))
+	return min(in.read-1+in.window(), in.cum+uint32(max(free, windowInitial)))
 }
 
 // sendAck sends an acknowledgment.
