@@ -107,7 +107,7 @@ func TestSignedOperation(t *testing.T) {
 	f.awaitOutput(f.Cells[1], "by ci", "explain", "helper")
 	f.as("admin")
 	apply("two")
-	f.ok("trust", "remove", "ci", root)
+	f.fails(first, 1, "ci has left the roster", "trust", "remove", "ci", root) // a socket shows no other host's policy
 	f.fails(first, 1, "outdated", "trust", "import", f.path("roster"))
 	f.ok("rollback", "hello", "--yes", "--restore-secrets")
 	f.ok("releases", "status", "hello", "--wait")
