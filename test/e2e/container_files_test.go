@@ -37,9 +37,9 @@ func TestAlarmNamesTheContainerThatTakesTheDisk(t *testing.T) {
 		n.await(cell, "the end of the alarm", func(s *api.Status) bool { return !s.HasAlarm(api.AlarmWorkloadFillingDisk) })
 	}
 
-	// 13 % stay free, so nothing is killed.
-	const leave13 = "head -c $(df -k /data | awk 'END { print int($(NF-2) - $(NF-4) * 0.13) * 1024 }') /dev/zero"
-	n.run(cell, 0, "exec", "shop-db", "sh", "-c", leave13+" >/log")
+	// 14 % stay free, so nothing is stopped.
+	const leave14 = "head -c $(df -k /data | awk 'END { print int($(NF-2) - $(NF-4) * 0.14) * 1024 }') /dev/zero"
+	n.run(cell, 0, "exec", "shop-db", "sh", "-c", leave14+" >/log")
 	n.await(cell, "an alarm about the layer", hasAlarm("shop-db has"))
 	n.run(cell, 0, "exec", "shop-db", "rm", "/log")
 	awaitRecovery()

@@ -79,8 +79,9 @@ func (f controlFixture) write() {
 
 	results := make(chan cluster.Result)
 	for _, cell := range f.Cells {
+		file := f.file(fmt.Sprintf("spread idle { process %s; replicas 0; env EDITOR %s }", f.Program("hello"), cell.Name))
 		go func() {
-			result, _ := cell.Run(f.t.Context(), "restart", "idle")
+			result, _ := cell.Run(f.t.Context(), "apply", "-f", file)
 			results <- result
 		}()
 	}
@@ -144,7 +145,7 @@ func (f controlFixture) changeMembersAndDisable() {
 		f.t.Fatalf("%s leads", leader.Name)
 	}
 
-	f.ok("restart", "idle")
+	f.applyText("spread idle { process %s; replicas 0; env RELEASE third }", f.Program("hello"))
 	f.ok("trust", "freeze")
 	f.asRoot("cluster", "control", "disable")
 	f.must(f.StopControld(f.t.Context(), f.Cells...))

@@ -154,8 +154,8 @@ func TestMoveKeepsWhatOnlyTheHostShows(t *testing.T) {
 	h.step("a file that is written at the stop", func() {
 		project("queue", `command: [sh, -c, "trap 'echo jobs >/data/dump; exit' TERM; sleep 9999 & wait"]`,
 			`echo 'services: {app: {volumes: [/data]}}' >image.yaml; docker compose -f compose.yaml -f image.yaml up -d`)
-		h.expectAs("root", 1, move("queue"), "    - /data", "Docker has it as before")
-		h.asRoot("docker exec queue-app-1 cat /data/dump; colloid moved abandon queue", "jobs")
+		h.asRoot(move("queue"), "queue has moved from Docker")
+		h.asRoot("colloid exec queue-app-1 cat /data/dump", "jobs")
 	})
 
 	h.step("a low port in the host's network", func() {
