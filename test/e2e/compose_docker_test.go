@@ -166,8 +166,9 @@ func TestComposeFilesAfterAPowerCutAndAFullDisk(t *testing.T) {
 	f.until(count, "/tmp/starts:2 /owned/starts:2")
 
 	f.shell("colloid exec app -- dd if=/dev/zero of=/tmp/filler bs=1M || true")
-	f.until(count, "/tmp/starts:1 /owned/starts:3")
-	n.await(cell, "the alarm", func(s *api.Status) bool { return alarmMentions(s, "has lost the files") })
+	n.await(cell, "the alarm", hasCriticalAlarm(api.AlarmWorkloadFillingDisk, "/tmp/filler"))
+	f.shell("colloid start app; colloid exec app -- rm /tmp/filler")
+	f.until(count, "/tmp/starts:3 /owned/starts:3")
 }
 
 const migratingProject = `name: shop
