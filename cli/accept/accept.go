@@ -34,6 +34,15 @@ const (
 	OldFiles   Name = "old-files"
 )
 
+// The refusals about files on a host.
+const (
+	DiscardEdits   Name = "discard-edits"
+	Exported       Name = "exported"
+	NoBackup       Name = "no-backup"
+	ReadOnlyFile   Name = "read-only-file"
+	StaleDirectory Name = "stale-directory"
+)
+
 // Set has the names that an operator has accepted.
 type Set []Name
 
