@@ -122,10 +122,8 @@ func (h *host) resume(list livedir.List) error {
 	defer mount.Close()
 
 	// An interrupted detach leaves the mount read-only, and the flags of this command may differ from the last one's.
-	change := unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY, Attr_set: unix.MOUNT_ATTR_NOSYMFOLLOW}
-	if h.FollowsLinks {
-		change = unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSYMFOLLOW}
-	}
+	const variable = unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSYMFOLLOW
+	change := unix.MountAttr{Attr_set: h.Attributes(), Attr_clr: variable &^ h.Attributes()}
 	return os.NewSyscallError("mount_setattr", unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &change))
 }
 

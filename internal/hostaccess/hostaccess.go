@@ -128,11 +128,14 @@ var (
 	variablePattern = regexp.MustCompile(`^/var/(www|home|mnt|srv|data)(/|$)`)
 )
 
+// IsHome reports whether a path is a directory of homes, a whole home, or has the programs of one, as far as its name tells.
+func IsHome(path string) bool { return homePattern.MatchString(path) }
+
 // PathDanger returns the reason why an untrusted container should not get a path of a host, or "".
 func PathDanger(path string) string {
 	isInVar := workload.IsWithin(path, "/var") && !variablePattern.MatchString(path)
 	switch {
-	case homePattern.MatchString(path):
+	case IsHome(path):
 		return path + " may contain the keys or programs of the host's users"
 	case strings.Contains(path, "/."):
 		return path + " is a hidden path, where programs keep their keys and settings"

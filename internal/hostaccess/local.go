@@ -69,6 +69,12 @@ func (t Mounts) PathDanger(path, resolved string) string {
 	return ""
 }
 
+// HomeDanger returns a reason if a path of this machine is or contains the home of an account with a shell.
+func HomeDanger(path string) string {
+	accounts, _ := os.ReadFile("/etc/passwd") // without it, only the usual places count as homes
+	return homeDanger(path, string(accounts))
+}
+
 // homeDanger returns a reason if a path is or contains the home of an account with a shell. accounts is in the format of
 // passwd(5).
 func homeDanger(path, accounts string) string {

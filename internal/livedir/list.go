@@ -1,4 +1,4 @@
-// Package livedir describes the live directories of a host: the directories of projects on which mountd mounts their volumes.
+// Package livedir describes the live directories of a host: the directories on which mountd mounts the volumes that they have filled.
 // docs/design/live-directories.md has the design.
 //
 // A live directory has three layers:
@@ -10,15 +10,11 @@ package livedir
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 
 	"colloid.net/internal/hostaccess"
-	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 )
 
@@ -32,14 +28,32 @@ type Directory struct {
 	Volume string `json:"volume"`
 	// FollowsLinks lets the host's programs follow the symbolic links in the volume, which a container may have made.
 	FollowsLinks bool `json:"follow_symlinks,omitempty"`
+	// Handle finds the placeholder after a directory above it has been renamed; see HandleOf. Format 2 has recorded none.
+	Handle string `json:"handle,omitempty"`
+
+	// DockerVolume is the name of the volume of Docker whose directory this is, or "".
+	DockerVolume string `json:"docker_volume,omitempty"`
+	// Original is the sibling of Path that has that volume's previous files, or "".
+	Original string `json:"original,omitempty"`
+}
+
+// IsReadOnly reports whether the host may only read the volume. `docker volume prune` would empty one that was writable for a moment.
+func (d Directory) IsReadOnly() bool { return d.DockerVolume != "" }
+
+// IsInSecondFile reports whether the programs of format 2 must not see the directory. They would mount Docker's volume for writing,
+// and would reject a whole file for one path that they do not allow.
+func (d Directory) IsInSecondFile() bool {
+	return d.IsReadOnly() || hostaccess.PathDanger(d.Path) != ""
 }
 
 // Validate returns an error unless the path may be live, and the names are safe as file names.
 func (d Directory) Validate() error {
-	if danger := hostaccess.PathDanger(d.Path); danger != "" {
-		return errors.New(danger)
+	if err := d.checkPath(); err != nil {
+		return err
 	}
-	if !workload.ValidHostPath(d.Path) || !workload.ValidVolumeGroup(d.Group) || !workload.ValidName(d.Volume) {
+
+	isOriginalValid := d.Original == "" || (d.IsReadOnly() && filepath.Dir(d.Original) == filepath.Dir(d.Path))
+	if !workload.ValidHostPath(d.Path) || !workload.ValidVolumeGroup(d.Group) || !workload.ValidName(d.Volume) || !isOriginalValid {
 		return fmt.Errorf("%.200q has an invalid path, group or volume", d.Path)
 	}
 	return nil
@@ -47,29 +61,6 @@ func (d Directory) Validate() error {
 
 // List has the live directories of a host, no two of which overlap.
 type List []Directory
-
-// ListPath returns the file of the list, given the directory of host policy. The file lies beside that directory, which may be on an
-// encrypted disk, because the guards are needed before any disk is unlocked.
-func ListPath(policyDirectory string) string {
-	return filepath.Clean(policyDirectory) + "-directories.json"
-}
-
-// Read returns the list in a file, which may be missing.
-func Read(path string) (List, error) {
-	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-
-	list, err := Parse(text)
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
-	}
-	return list, nil
-}
 
 // Parse decodes and validates a list.
 func Parse(text []byte) (list List, err error) {
@@ -99,19 +90,6 @@ func (l List) Validate() error {
 	return nil
 }
 
-// Write replaces the file durably. An empty list has no file.
-func (l List) Write(path string) error {
-	if len(l) > 0 {
-		text, _ := json.MarshalIndent(l, "", "  ") // it has only strings and booleans
-		return safepath.WriteFile(path, append(text, '\n'), 0o644)
-	}
-
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return safepath.SyncDirectory(filepath.Dir(path))
-}
-
 func (l List) find(matches func(Directory) bool) *Directory {
 	if at := slices.IndexFunc(l, matches); at >= 0 {
 		return &l[at]
@@ -132,6 +110,11 @@ func (l List) Overlapping(path string) *Directory {
 // WithVolume returns the directory of a volume, or nil.
 func (l List) WithVolume(name string) *Directory {
 	return l.find(func(d Directory) bool { return d.Volume == name })
+}
+
+// WithDockerVolume returns the directory of one of Docker's volumes, or nil.
+func (l List) WithDockerVolume(name string) *Directory {
+	return l.find(func(d Directory) bool { return d.IsReadOnly() && d.DockerVolume == name })
 }
 
 // Without returns a copy of the list that lacks the matching directories.

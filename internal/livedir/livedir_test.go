@@ -50,6 +50,11 @@ func TestListsWithDangerousEntriesAreRefused(t *testing.T) {
 	for _, bad := range []Directory{
 		at("/"), at("/etc/cron.d"), at("/root"), at("/home/anna/.ssh"), at("/var/lib/colloid/meshd"), at("/srv/a/../../etc"), at("data"),
 		at("/srv/shop"), at("/srv/shop/data/photos"), at(shopData.Path),
+		at("/home/anna"), at("/home/anna/bin"), at("/srv/a/.ssh/keys"), at("/srv/a/.git"), at("/opt"), at("/tmp"), at("/var/lib"), at("/var/log"),
+		at("/var/lib/dpkg/info"), at("/var/lib/docker"), at("/var/lib/docker/volumes/db/_data"), at("/var/backups/colloid"),
+		{Path: "/srv/a", Group: "a-0", Volume: "a", DockerVolume: "a"},
+		{Path: "/etc/volumes/a/_data", Group: "a-0", Volume: "a", DockerVolume: "a"},
+		{Path: "/srv/volumes/a/_data", Group: "a-0", Volume: "a", DockerVolume: "a", Original: "/etc/ssh"},
 		{Path: "/srv/a", Group: "../a-0", Volume: "a"}, {Path: "/srv/a", Group: "a-0", Volume: ".."},
 	} {
 		if (List{shopData, bad}).Validate() == nil {
@@ -70,6 +75,35 @@ func TestAnEmptyListHasNoFile(t *testing.T) {
 		if _, missing := os.Stat(path); err != nil || !slices.Equal(got, want) || (missing != nil) != (want == nil) {
 			t.Errorf("wrote %v, and read %v, %v, %v", want, got, err, missing)
 		}
+	}
+}
+
+func TestTheFirstFileHasOnlyWhatFormat2Handles(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "colloid-directories.json")
+	absolute := Directory{Path: "/opt/app/data", Group: "a-0", Volume: "a"}
+	newer := List{
+		{Path: "/srv/shop/.cache", Group: "b-0", Volume: "b"},
+		{Path: "/var/lib/shop", Group: "c-0", Volume: "c"},
+		{Path: "/srv/docker/volumes/shop_db/_data", Group: "d-0", Volume: "d", DockerVolume: "shop_db"},
+		{Path: "/var/lib/docker/volumes/www/_data", Group: "e-0", Volume: "e", DockerVolume: "www"},
+	}
+
+	for _, want := range []List{append(List{absolute}, newer...), newer, nil} {
+		if err := want.Write(path); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := Read(path); err != nil || !slices.Equal(got, want) {
+			t.Errorf("wrote %v, and read %v, %v", want, got, err)
+		}
+
+		text, _ := os.ReadFile(path)
+		if first, _ := Parse(text); len(first.Without(func(d Directory) bool { return d == absolute })) > 0 {
+			t.Errorf("the first file has %v", first)
+		}
+	}
+
+	if left, _ := os.ReadDir(filepath.Dir(path)); len(left) > 0 {
+		t.Errorf("an empty list has the files %v", left)
 	}
 }
 

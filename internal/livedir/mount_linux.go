@@ -105,25 +105,57 @@ func (d Directory) MountVolumeFrom(root string) error {
 		return fmt.Errorf("something else is mounted on %s", d.Path)
 	}
 
-	if d.FollowsLinks {
-		return mountMapped(source, guard, 0)
-	}
-	return mountMapped(source, guard, unix.MOUNT_ATTR_NOSYMFOLLOW)
+	return mountMapped(source, guard, d.Attributes())
 }
 
-// mountMapped binds a directory so that its files have the owners that a container sees.
+// Attributes returns those attributes of the volume's mount that depend on the record; see mount_setattr(2).
+func (d Directory) Attributes() (attributes uint64) {
+	if !d.FollowsLinks {
+		attributes |= unix.MOUNT_ATTR_NOSYMFOLLOW
+	}
+	if d.IsReadOnly() {
+		attributes |= unix.MOUNT_ATTR_RDONLY
+	}
+	return attributes
+}
+
+// CheckMappable returns an error if no guard could be mounted on the file system of an open directory. It mounts nothing.
+func CheckMappable(directory *os.File) error {
+	tree, err := cloneMapped(directory, 0)
+	if err != nil {
+		return err
+	}
+	return tree.Close()
+}
+
+// mountMapped binds a directory so that its files have the owners that a container sees. The mount has its attributes before any
+// process can reach it.
 func mountMapped(source, target *os.File, attributes uint64) error {
+	tree, err := cloneMapped(source, attributes)
+	if err != nil {
+		return err
+	}
+	defer tree.Close()
+
+	err = unix.MoveMount(int(tree.Fd()), "", int(target.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+	if err != nil {
+		return fmt.Errorf("mount on %s: %w", target.Name(), err)
+	}
+	return nil
+}
+
+// cloneMapped returns a mount for mountMapped that is not attached anywhere.
+func cloneMapped(source *os.File, attributes uint64) (*os.File, error) {
 	owners, err := volumeOwners()
 	if err != nil {
-		return fmt.Errorf("create a user namespace: %w", err)
+		return nil, fmt.Errorf("create a user namespace: %w", err)
 	}
 	defer owners.Close()
 
 	tree, err := unix.OpenTree(int(source.Fd()), "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
 	if err != nil {
-		return fmt.Errorf("clone the mount of %s: %w", source.Name(), err)
+		return nil, fmt.Errorf("clone the mount of %s: %w", source.Name(), err)
 	}
-	defer unix.Close(tree)
 
 	// A clone that stayed a peer of its source would pass the mounts on top of it back to that source.
 	change := unix.MountAttr{
@@ -132,14 +164,10 @@ func mountMapped(source, target *os.File, attributes uint64) error {
 		Userns_fd:   uint64(owners.Fd()),
 	}
 	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &change); err != nil {
-		return fmt.Errorf("the file system of %s does not support ID-mapped mounts: %w", source.Name(), err)
+		unix.Close(tree)
+		return nil, fmt.Errorf("the file system of %s does not support ID-mapped mounts: %w", source.Name(), err)
 	}
-
-	err = unix.MoveMount(tree, "", int(target.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
-	if err != nil {
-		return fmt.Errorf("mount on %s: %w", target.Name(), err)
-	}
-	return nil
+	return os.NewFile(uintptr(tree), source.Name()), nil
 }
 
 // volumeOwners returns a user namespace that maps the owners of a volume's files to the host's IDs 0 to 65535, and maps no other ID.

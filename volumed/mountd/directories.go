@@ -3,9 +3,7 @@ package mountd
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -37,21 +35,24 @@ const (
 	problemsMax = 8
 )
 
-// readDirectories returns the list in a file, provided that only root can change it.
+// readDirectories returns the list at a path, provided that only root can change it.
 func readDirectories(path string) (livedir.List, error) {
-	text, err := policyfile.Read(path, nil)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
+	return livedir.ReadWith(path, func(file string) ([]byte, error) { return policyfile.Read(file, nil) })
+}
 
-	list, err := livedir.Parse(text)
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
+// fileVersion changes whenever a file does. It is zero for a missing file.
+type fileVersion struct {
+	inode   uint64
+	changed unix.Timespec
+}
+
+func versionsOf(files []string) (versions []fileVersion) {
+	for _, file := range files {
+		var status unix.Stat_t
+		_ = unix.Stat(file, &status) // most hosts have no such file
+		versions = append(versions, fileVersion{status.Ino, status.Ctim})
 	}
-	return list, nil
+	return versions
 }
 
 // guardian keeps the guards of the host's live directories in place.
@@ -62,8 +63,8 @@ type guardian struct {
 
 	list      livedir.List // the last valid one
 	listError error
-	version   unix.Stat_t // of the list's file
-	mounts    int         // /proc/self/mountinfo, or 0 before the first live directory
+	versions  []fileVersion // of the list's files
+	mounts    int           // /proc/self/mountinfo, or 0 before the first live directory
 
 	tried     time.Time
 	isPending bool             // a guard may be missing
@@ -97,14 +98,13 @@ func (g *guardian) refresh(holders []int) {
 
 // reload reports whether the list has changed.
 func (g *guardian) reload() bool {
-	var version unix.Stat_t
-	_ = unix.Stat(g.path, &version) // most hosts have no such file
-	if version.Ino == g.version.Ino && version.Ctim == g.version.Ctim && g.listError == nil {
+	versions := versionsOf(livedir.Files(g.path))
+	if slices.Equal(versions, g.versions) && g.listError == nil {
 		return false
 	}
 
 	list, err := readDirectories(g.path)
-	g.version, g.listError = version, err
+	g.versions, g.listError = versions, err
 	if err != nil {
 		return false
 	}
@@ -229,15 +229,31 @@ func nextStep(directory string, d livedir.Directory) (livedir.Step, error) {
 	return step, nil
 }
 
-// runBootGuards mounts the guards of the list in a file, before any service of the host can find an empty directory.
+// runBootGuards mounts the guards of the list at a path, before any service of the host can find an empty directory.
 func runBootGuards(state, path string) error {
 	list, err := readDirectories(path)
 	if err != nil {
 		return err
 	}
 
+	var children sync.WaitGroup
 	for path, err := range guardAll(state, list) {
 		fmt.Fprintf(os.Stderr, "cannot guard %s: %v\n", path, err)
+		children.Go(func() {
+			if err := runBounded(context.Background(), self("guard-moved", path, list.At(path).Handle)); err != nil {
+				fmt.Fprintf(os.Stderr, "cannot guard the placeholder of %s elsewhere: %v\n", path, err)
+			}
+		})
 	}
+	children.Wait()
 	return nil
+}
+
+// stepGuardMoved guards the placeholder that has left a path. The volume does not follow, because root has agreed only to that path.
+func stepGuardMoved(path, handle string) error {
+	now, err := livedir.Locate(path, handle)
+	if err != nil {
+		return err
+	}
+	return livedir.MountGuardAt(now)
 }

@@ -365,7 +365,8 @@ func RunChild(arguments []string) {
 		"hold": runHolder, "hold-view": runHolder, "hold-image": holdImage, "check": stepCheck, "repair": stepRepair,
 		"format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
 		"sync": stepSync, "trim": stepTrim, "discard": stepDiscard, "detach": stepDetach, "write-back": runWriteBack,
-		"guard": stepGuard, "guard-all": runBootGuards, "show": stepShow, "hide": stepHide, "cut": stepCut, "drop-cache": stepDropCache,
+		"guard": stepGuard, "guard-all": runBootGuards, "guard-moved": stepGuardMoved,
+		"show": stepShow, "hide": stepHide, "cut": stepCut, "drop-cache": stepDropCache,
 	}
 
 	role := roles[arguments[0]]

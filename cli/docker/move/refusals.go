@@ -22,6 +22,8 @@ var AcceptNames = []accept.Name{
 	accept.Firewall,
 	accept.NoUpdates,
 	accept.LocalLogs,
+	accept.NoBackup,
+	accept.StaleDirectory,
 }
 
 // A planCheck returns one kind of reasons against a move, and may add to its proposal. It changes nothing else. An error means that

@@ -40,10 +40,28 @@ grep /srv/disk/shop/data /proc/self/mountinfo | tail -1 | grep nosuid,nodev
 
 $mountd hide $group ""; fails ls shop/data; $mountd hide $group ""; fails ls shop/data
 
+# A hidden path is guarded like any other. System paths and keys are never mounted on, even if they have root's placeholder.
+mkdir -m 0 shop/.cache shop/.ssh; chattr +i shop/.cache shop/.ssh
+guard shop/.cache; show shop/.cache; fails cat shop/.cache/link
+guard shop/.ssh; fails show shop/.ssh; fails ls shop/.ssh
+
+# Docker's volume is read-only each time that it is shown.
+mkdir -p volumes/db; mkdir -m 0 volumes/db/_data; chattr +i volumes/db/_data
+docker='{"path": "/srv/disk/volumes/db/_data", "group": "shop-data-0", "volume": "shop-data", "docker_volume": "db"}'
+$mountd guard $group "$docker"
+for time in first second; do
+	$mountd show $group "[$docker]"; test -L volumes/db/_data/link; fails rm volumes/db/_data/link; fails cat volumes/db/_data/link
+	$mountd hide $group ""; fails ls volumes/db/_data
+done
+
 # A list that another user could have written counts for nothing.
 umount shop/data; echo "[$(entry shop/data)]" >$base/list; chown 999 $base/list
 fails $mountd guard-all $base/state $base/list
 chown 0 $base/list; $mountd guard-all $base/state $base/list; fails ls shop/data
+
+umount volumes/db/_data; echo "[$docker]" >$base/list-2.json; chown 999 $base/list-2.json
+fails $mountd guard-all $base/state $base/list
+chown 0 $base/list-2.json; $mountd guard-all $base/state $base/list; fails ls volumes/db/_data
 `
 
 // meshd can choose a volume's content, and whether it is mounted. It has no way to name a path of the host.
