@@ -49,10 +49,14 @@ type remote struct {
 type link struct {
 	destination ssh.Destination
 	relay       *relay.Client
+	dial        api.Dialer
 	self        api.CellSelf // as reported on connecting
 	hasPeers    bool
 	mode        *trustMode
 	peers       *peers // nil unless this is the cell that the run uses
+
+	// idle is a connection that the next session takes over, because opening one costs a round trip.
+	idle atomic.Pointer[api.Client]
 
 	hasDissented atomic.Bool // see warnOfDissent
 	isMonitored  atomic.Bool // see FindLiveAPI
@@ -296,22 +300,35 @@ type starter func(ssh.Destination, ...string) (*ssh.Process, error)
 
 // connect logs in to a host and checks that its cell answers and, unless cluster is empty, belongs to that cluster.
 func (a *App) connect(destination ssh.Destination, start starter, cluster string) (*link, error) {
-	connection, err := a.startRelay(destination, start)
+	l, err := a.openLink(destination, start)
 	if err != nil {
 		return nil, err
 	}
 
-	l := &link{destination: destination, relay: connection, mode: new(trustMode)}
+	l.destination, l.mode = destination, new(trustMode)
+	a.AtExit(func() { l.setIdle(nil) })
 	err = a.identify(l)
 	if err == nil && cluster != "" && l.self.Cluster != cluster {
 		err = errors.New("the host belongs to another cluster\n  Correct the context with `colloid context set`.")
 	}
 	if err != nil {
-		connection.Close()
+		l.relay.Close()
 		return nil, err
 	}
 
 	return l, nil
+}
+
+func (a *App) openLink(destination ssh.Destination, start starter) (*link, error) {
+	if a.Relay == nil && a.Reach(destination) != destination && a.mayUseSystemCell() {
+		return a.linkSystemCell()
+	}
+
+	connection, err := a.startRelay(destination, start)
+	if err != nil {
+		return nil, err
+	}
+	return &link{relay: connection, dial: connection.DialAPI}, nil
 }
 
 func (a *App) startRelay(destination ssh.Destination, start starter) (*relay.Client, error) {
@@ -325,7 +342,6 @@ func (a *App) startRelay(destination ssh.Destination, start starter) (*relay.Cli
 		return relay.NewClient(pipe)
 	}
 
-	// A local user has the groups that `colloid init` has given it only after the next login.
 	reached, words := a.Reach(destination), []string{"colloid", "relay"}
 	if reached != destination && !a.Root {
 		const script = `id -nG | grep -qw "$0" || set -- sudo -n "$@"; exec "$@"`
@@ -357,7 +373,7 @@ func (a *App) identify(l *link) error {
 	if err != nil {
 		return err
 	}
-	defer s.Close()
+	defer l.setIdle(s.Client)
 
 	var status api.Status
 	if err := s.Call(api.CodeStatus, []byte{0}, &status); err != nil {
@@ -373,12 +389,30 @@ func (a *App) identify(l *link) error {
 }
 
 func (a *App) sessionOn(l *link) (*Session, error) {
-	dialer := api.Dialer(l.relay.DialAPI)
-	connection, err := dialer.Client()
+	connection, err := l.connection()
 	if err != nil {
 		return nil, err
 	}
-	return &Session{Client: connection, Dialer: dialer, Path: l.destination.String(), Relay: l.relay, App: a, link: l, mode: l.mode}, nil
+	return &Session{Client: connection, Dialer: l.dial, Path: l.destination.String(), Relay: l.relay, App: a, link: l, mode: l.mode}, nil
+}
+
+// connection returns the idle connection, or a new one.
+func (l *link) connection() (*api.Client, error) {
+	if idle := l.idle.Swap(nil); idle != nil {
+		return idle, nil
+	}
+	return l.dial.Client()
+}
+
+// setIdle keeps a connection for the next session, unless it has failed.
+func (l *link) setIdle(connection *api.Client) {
+	if connection != nil && connection.Err() != nil {
+		connection.Close()
+		connection = nil
+	}
+	if previous := l.idle.Swap(connection); previous != nil {
+		previous.Close()
+	}
 }
 
 // AtExit registers a function that closes a connection when the command returns or is abandoned.

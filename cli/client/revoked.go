@@ -18,7 +18,7 @@ func (a *App) learnRevocations(target *Context, chosen *link) {
 	var views []*trust.View
 	if s, err := a.sessionOn(chosen); err == nil {
 		views = append(views, revocationsAt(s))
-		s.Close()
+		chosen.setIdle(s.Client)
 	}
 
 	isConfirmed := false

@@ -21,11 +21,10 @@ func RelayCommand(a *client.App) *cobra.Command {
 		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			server := &relay.Server{
-				Operator: key,
-				FindAPI:  a.FindAPI,
-				Runnerd:  a.Runnerd,
-				// /tmp is often in memory.
-				UploadDirectory: cmp.Or(a.Variable("TMPDIR"), "/var/tmp"),
+				Operator:        key,
+				FindAPI:         a.FindAPI,
+				Runnerd:         a.Runnerd,
+				UploadDirectory: cmp.Or(a.Variable("TMPDIR"), relay.DefaultUploadDirectory),
 			}
 			if home := a.Variable("HOME"); home != "" {
 				server.LockDirectory = filepath.Join(home, relay.LockDirectoryName)

@@ -15,6 +15,9 @@ import (
 	"github.com/hashicorp/yamux"
 )
 
+// DefaultUploadDirectory is on a disk, whereas /tmp is often in memory.
+const DefaultUploadDirectory = "/var/tmp"
+
 // Server is the cell's end of a relay. Its functions are called concurrently.
 type Server struct {
 	// FindAPI locates meshd's socket, or explains why it is unusable.

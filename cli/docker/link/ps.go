@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/docker/movedlist"
@@ -93,8 +94,13 @@ func lacking(cause error) error {
 
 // run prints what it can get, and fails if Docker or Colloid is missing from that.
 func (l listing) run(r *runner) error {
-	dockers, dockerErr := l.dockerLines(r)
+	var dockers []string
+	var dockerErr error
+	var asking sync.WaitGroup
+	asking.Go(func() { dockers, dockerErr = l.dockerLines(r) })
+
 	own, colloidErr := l.colloidLines(r)
+	asking.Wait()
 
 	printErr := l.format.print(r.Output, append(dockers, own...))
 	return cmp.Or(lacking(colloidErr), dockerErr, exit.Wrap("standard output", printErr))
