@@ -2,7 +2,7 @@
 //
 // A member takes no administrative commands. It follows the root-signed roster that its cell replicates: it starts
 // Raft when the roster names it, and the leader makes the Raft configuration match the roster. See
-// docs/design/control-plane.md.
+// docs/guides/control-plane.md.
 package controld
 
 import (

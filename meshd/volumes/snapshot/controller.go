@@ -3,7 +3,7 @@
 // The replicas of a group elect its owner as in Raft, with the newest snapshot in the place of the log, and change the
 // replica set one member at a time (Schultz et al., "Design and Analysis of a Logless Dynamic Reconfiguration
 // Protocol", 2021). Votes and leases travel in datagrams. Each replica also publishes its state in a key of its own;
-// these keys spread configs and feed placement and status, but never count as votes. docs/design/snapshot-volumes.md has the
+// these keys spread configs and feed placement and status, but never count as votes. docs/reference/snapshot-volumes.md has the
 // safety argument.
 package snapshot
 
