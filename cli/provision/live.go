@@ -21,7 +21,7 @@ func (c *change) noteLiveDirectories() {
 	for _, cell := range c.seed.status.Cells {
 		if names := volumes.AttachedOn(c.seed.status, cell.ID); len(names) > 0 {
 			c.app.Talk("note: a failover or a drain locks the live directories of %s on %s, and the programs that use them fail\n"+
-				"  `colloid cluster rebalance` then brings the project back.", strings.Join(names, ", "), cell.Hostname)
+				"  The project returns ten minutes after that host is back.", strings.Join(names, ", "), cell.Hostname)
 		}
 	}
 }

@@ -4,7 +4,7 @@ package api
 var (
 	AlarmDirectoryLocked = defineAlarm("directory-locked",
 		"A live directory refuses every program, usually because another host owns its volume. Backup jobs that read the directory fail.",
-		"Run `colloid cluster rebalance`, which returns the project to the host of its directory.")
+		"The project returns ten minutes after the host of its directory is back. To return it now, run `colloid cluster rebalance`.")
 
 	AlarmDirectoryUnguarded = defineAlarm("directory-unguarded",
 		"A live directory has been moved, replaced or covered, so Colloid cannot lock it. A backup job may find no files there.",

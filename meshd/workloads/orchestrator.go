@@ -9,7 +9,7 @@
 //   - This cell's instances: runner, local, supervision, environment, stops and denial.
 //   - Updates and their failures: rollout, failures, crashes and gaps.
 //   - Jobs and dependencies: jobs and schedule.
-//   - Moves between hosts: affinity, evacuation, handover, rebalance and rebalance_projects.
+//   - Moves between hosts: affinity, evacuation, handover, rebalance, rebalance_projects and returns.
 //   - Replicas with volumes: volumes, ownership, tenancy, archive and restore.
 //   - Images: images, blobs, fetches and prefetch.
 //   - What other controllers read: endpoints, routes, dns and invocable.
@@ -73,6 +73,7 @@ type Orchestrator struct {
 	tenancy    tenancy
 	archive    archive
 	rebalancer rebalancer
+	returns    returns
 	evacuation evacuation
 	secrets    secrets
 	history    history
@@ -131,6 +132,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, ownership: &o.ownership,
 		describe: o.reconciler.describe, tenancy: &o.tenancy,
 	}
+	o.returns = returns{rebalancer: &o.rebalancer, onTrial: o.rollouts.onTrial}
 	o.tenancy = tenancy{
 		localCell: local, views: &o.views, cells: &o.cells, denials: &o.denials, ownership: &o.ownership,
 		rebalancer: &o.rebalancer,
@@ -194,6 +196,7 @@ func (o *Orchestrator) Reset() {
 	}
 
 	o.rebalancer.requests = nil
+	o.returns.reset()
 	o.prefetches.withdrawAll()
 	o.views.reset()
 	o.queue.reset()
@@ -243,6 +246,8 @@ func (o *Orchestrator) Tick() {
 		o.queue.work()
 	} else if len(o.rebalancer.requests) > 0 { // each takes a whole tick's work, and decisions come first
 		o.rebalancer.continueRebalance()
+	} else if o.returns.due.Reached(now) {
+		o.returns.review()
 	}
 }
 
@@ -258,6 +263,7 @@ func (o *Orchestrator) Sweep() {
 		o.queue.enqueueAt(view, background)
 	}
 
+	o.returns.due = o.host.Now()
 	o.sweepOrphans()
 	o.cells.sweepCells()
 }
@@ -273,7 +279,7 @@ func (o *Orchestrator) Deadline() clock.Instant {
 	if len(o.rebalancer.requests) > 0 {
 		return o.host.Now()
 	}
-	return min(o.queue.due, o.queue.nextTimer(), o.cells.due, o.runner.supervisionDeadline(), o.evacuation.due)
+	return min(o.queue.due, o.queue.nextTimer(), o.cells.due, o.runner.supervisionDeadline(), o.evacuation.due, o.returns.due)
 }
 
 // member returns a cell, or the zero Member if it is unknown.

@@ -182,6 +182,9 @@ func (w *World) tryProjects() {
 		w.cutPowerOf(t.whole[sortedKeys(t.whole)[0]])
 	case slices.ContainsFunc(w.nodes[0].wanted(), hasProject):
 		w.checkRebalance()
+		for _, name := range sortedKeys(t.whole) {
+			w.checkReturn(t.whole[name])
+		}
 	}
 }
 

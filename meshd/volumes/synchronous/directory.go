@@ -145,7 +145,8 @@ func (r reporter) directoryAlarm(cell wire.CellID) (_ api.Alarm, exists bool) {
 		return api.AlarmDirectoryLocked.Warning(locked+"the volume does not exist", "Restore the project. "+detach), true
 	case owner != 0 && owner != cell:
 		return api.AlarmDirectoryLocked.Warning(fmt.Sprintf("%sthe volume is on %v", locked, owner),
-			"Programs that use the directory fail. To bring the project back, run `colloid cluster rebalance`."), true
+			"Programs that use the directory fail. The project returns ten minutes after that host is back, unless it is drained. "+
+				"To bring the project back now, run `colloid cluster rebalance`."), true
 	case directory.Problem != "":
 		return api.AlarmDirectoryLocked.Warning(locked+directory.Problem, "Fix that cause on the host. "+detach), true
 	}
