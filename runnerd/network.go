@@ -56,7 +56,7 @@ func (s *Supervisor) openNetwork() error {
 	return nil
 }
 
-// networkChanged notifies meshd of new resolver sockets.
+// networkChanged notifies meshd of new resolver sockets, or of a publication that has taken effect.
 func (s *Supervisor) networkChanged() {
 	if s.session != nil {
 		s.session.network = true
@@ -182,7 +182,7 @@ func (n *networkState) readEdgePorts(options policyfile.Options) {
 
 // networkMessage describes the container network to meshd.
 func (s *Supervisor) networkMessage() *runnerpb.Network {
-	m := &runnerpb.Network{}
+	m := &runnerpb.Network{Published: s.publisher.published}
 	if s.options.Network == nil {
 		return m
 	}

@@ -33,8 +33,10 @@ type publisher struct {
 	// What meshd asks for. Until it does, this is what the previous runnerd had admitted.
 	hasNetwork bool
 	requests   []portRequest
+	serial     uint64 // of meshd's list
 
 	applied     podnet.Publication
+	published   uint64 // the serial of the list that is in effect
 	isApplying  bool
 	isWithdrawn bool
 	failure     error // of the last attempt to apply
@@ -50,6 +52,14 @@ type portRequest struct {
 	proxyPorts    []workload.Port // see workload.Spec.ProxyPorts
 	proxyProtocol bool
 	isDirect      bool
+	isStopped     bool // the workload leaves its ports to the host's programs
+}
+
+func newPortRequest(w *runnerpb.Publisher, spec *workload.Spec) portRequest {
+	return portRequest{
+		key: w.Key, spec: w.Spec, ports: spec.ClusterPorts(), isStopped: spec.Replicas == 0,
+		proxyPorts: spec.ProxyPorts(), proxyProtocol: spec.ProxyProtocol, isDirect: spec.IsDirectProxy(),
+	}
 }
 
 // open takes over the ports of the previous runnerd, so that they stay published until meshd sends its list.
@@ -86,12 +96,12 @@ func (p *publisher) receive(m *runnerpb.Publish) error {
 		return nil
 	}
 
-	p.hasNetwork = m.ClusterNetwork
+	p.hasNetwork, p.serial = m.ClusterNetwork, m.Serial
 	p.requests = nil
 	for _, w := range p.receiving {
 		spec, err := workload.Decode(w.Spec)
 		if _, name, _ := workload.SplitKey(w.Key); err == nil && workload.ValidName(name) {
-			p.requests = append(p.requests, portRequest{w.Key, w.Spec, spec.ClusterPorts(), spec.ProxyPorts(), spec.ProxyProtocol, spec.IsDirectProxy()})
+			p.requests = append(p.requests, newPortRequest(w, spec))
 		}
 	}
 
@@ -103,7 +113,11 @@ func (p *publisher) receive(m *runnerpb.Publish) error {
 // update applies the requests that the host allows, in the background. It is also called every second.
 func (p *publisher) update() {
 	s := p.s
-	if s.options.Network == nil || p.isApplying {
+	if s.options.Network == nil {
+		p.confirm(p.serial)
+		return
+	}
+	if p.isApplying {
 		return
 	}
 
@@ -113,12 +127,13 @@ func (p *publisher) update() {
 		s.relist()
 	}
 	if p.failure == nil && reflect.DeepEqual(next, p.applied) {
+		p.confirm(p.serial)
 		return
 	}
 
 	opensPorts := p.audit(next)
 	p.isApplying = true
-	settings := s.policy.Containers.Network
+	settings, serial := s.policy.Containers.Network, p.serial
 
 	s.work.Go(func() {
 		if opensPorts {
@@ -133,6 +148,7 @@ func (p *publisher) update() {
 			}
 
 			p.applied, p.failure, p.isApplying = next, err, false
+			p.confirm(serial) // no failure keeps a socket open
 			if err != nil {
 				slog.Error("cannot publish ports", "error", err)
 				return
@@ -142,6 +158,14 @@ func (p *publisher) update() {
 			p.update()       // the requests may have changed meanwhile
 		})
 	})
+}
+
+// confirm tells meshd that a list is in effect, so that `colloid stop` can return.
+func (p *publisher) confirm(serial uint64) {
+	if p.published != serial {
+		p.published = serial
+		p.s.networkChanged()
+	}
 }
 
 // audit logs the ports that next adds, with one entry for each workload, and reports whether there are any.
@@ -173,6 +197,11 @@ func (p *publisher) admit() (next podnet.Publication, refusals []api.Alarm) {
 	}
 
 	for _, r := range p.requests {
+		if r.isStopped {
+			next.Vacate(r.ports)
+			continue
+		}
+
 		var refusal *podnet.SkippedPort
 		for _, port := range r.ports {
 			if skipped := p.admitPort(&next, r, port); refusal == nil {
@@ -267,7 +296,7 @@ func (p *publisher) alarms() []api.Alarm {
 // withdraw closes the ports when the service stops, and reports whether that is done.
 func (p *publisher) withdraw() bool {
 	p.isWithdrawn = true
-	isDone := !p.isApplying && len(p.applied.Ports) == 0
+	isDone := !p.isApplying && p.applied.IsEmpty()
 	if !isDone {
 		p.update()
 	}

@@ -286,7 +286,8 @@ func StopCommand(a *client.App) *cobra.Command {
 		Use:   "stop [SERVICE|PROJECT...]",
 		Short: "Stop services, and keep their containers",
 		Long: `Scales the workloads to 0 and remembers their number of replicas for "colloid start". The next "colloid up" of
-their file starts them too. A Compose service stops once the services that depend on it have exited.` + containerHelp + lifecycleHelp,
+their file starts them too. A Compose service stops once the services that depend on it have exited.
+The published ports of a stopped service are free for the host's own programs.` + containerHelp + lifecycleHelp,
 		Example: "  colloid stop shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			return act(command.Context(), a, plan.Stop, names, wait)
@@ -313,6 +314,9 @@ func stop(ctx context.Context, s *client.Session, action plan.Action, keys []str
 		return err
 	}
 	if err := wait.For(ctx, s, keys); err != nil {
+		return err
+	}
+	if err := wait.ForFreePorts(ctx, s, keys); err != nil {
 		return err
 	}
 

@@ -194,6 +194,10 @@ type WorkloadStatus struct {
 	RouteProblem string `json:"route_problem,omitempty"`
 	// HeldRequests is the number of its requests that wait for an instance, on all edges.
 	HeldRequests int `json:"held_requests,omitempty"`
+	// ClosesPorts is set if it has been stopped, and the answering host has yet to free its published ports.
+	ClosesPorts bool `json:"closes_ports,omitempty"`
+	// NoOtherHost is the reason why no other host could run a service that runs on one host. It is empty in a cluster of one host.
+	NoOtherHost string `json:"no_other_host,omitempty"`
 	// VolumeGroup is the name of its volumes without their number. Unlike VolumeStatus.Workloads, it also covers a
 	// workload without replicas.
 	VolumeGroup string `json:"volume_group,omitempty"`

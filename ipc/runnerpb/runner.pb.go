@@ -443,6 +443,7 @@ type Publish struct {
 	Last           bool                   `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
 	ClusterNetwork bool                   `protobuf:"varint,3,opt,name=cluster_network,json=clusterNetwork,proto3" json:"cluster_network,omitempty"` // in the last part: this cell has it; otherwise all ports behave as with mode=host
 	Workloads      []*Publisher           `protobuf:"bytes,4,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	Serial         uint64                 `protobuf:"varint,5,opt,name=serial,proto3" json:"serial,omitempty"` // in the last part: identifies the list; see Network.published
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -503,6 +504,13 @@ func (x *Publish) GetWorkloads() []*Publisher {
 		return x.Workloads
 	}
 	return nil
+}
+
+func (x *Publish) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
 }
 
 type Publisher struct {
@@ -2751,6 +2759,7 @@ type Network struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ranges        []*Range               `protobuf:"bytes,1,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	Generation    uint64                 `protobuf:"fixed64,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Published     uint64                 `protobuf:"varint,3,opt,name=published,proto3" json:"published,omitempty"` // the serial of the last Publish that has taken effect
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2795,6 +2804,13 @@ func (x *Network) GetRanges() []*Range {
 func (x *Network) GetGeneration() uint64 {
 	if x != nil {
 		return x.Generation
+	}
+	return 0
+}
+
+func (x *Network) GetPublished() uint64 {
+	if x != nil {
+		return x.Published
 	}
 	return 0
 }
@@ -3163,12 +3179,13 @@ const file_runner_proto_rawDesc = "" +
 	"\apublish\x18\xe6\x01 \x01(\v2\x14.colloid.ipc.PublishH\x00R\apublish\x12;\n" +
 	"\vkeep_images\x18\xf0\x01 \x01(\v2\x17.colloid.ipc.KeepImagesH\x00R\n" +
 	"keepImagesB\x06\n" +
-	"\x04body\"\x92\x01\n" +
+	"\x04body\"\xaa\x01\n" +
 	"\aPublish\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\bR\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\x12'\n" +
 	"\x0fcluster_network\x18\x03 \x01(\bR\x0eclusterNetwork\x124\n" +
-	"\tworkloads\x18\x04 \x03(\v2\x16.colloid.ipc.PublisherR\tworkloads\"1\n" +
+	"\tworkloads\x18\x04 \x03(\v2\x16.colloid.ipc.PublisherR\tworkloads\x12\x16\n" +
+	"\x06serial\x18\x05 \x01(\x04R\x06serial\"1\n" +
 	"\tPublisher\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04spec\x18\x02 \x01(\fR\x04spec\">\n" +
@@ -3334,12 +3351,13 @@ const file_runner_proto_rawDesc = "" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x12\n" +
 	"\x04hint\x18\x04 \x01(\tR\x04hint\x12\x1a\n" +
 	"\bworkload\x18\x05 \x01(\tR\bworkload\x12\x12\n" +
-	"\x04item\x18\x06 \x01(\tR\x04item\"U\n" +
+	"\x04item\x18\x06 \x01(\tR\x04item\"s\n" +
 	"\aNetwork\x12*\n" +
 	"\x06ranges\x18\x01 \x03(\v2\x12.colloid.ipc.RangeR\x06ranges\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x06R\n" +
-	"generation\"5\n" +
+	"generation\x12\x1c\n" +
+	"\tpublished\x18\x03 \x01(\x04R\tpublished\"5\n" +
 	"\x05Range\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
 	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xfd\x04\n" +

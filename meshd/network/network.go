@@ -42,6 +42,8 @@ type Config struct {
 	Configure func(*bpfpb.Network)
 	// Publish hands the published ports to runnerd. It may be nil.
 	Publish func(Publication)
+	// IsPublishing reports whether the last of those has yet to take effect. It may be nil.
+	IsPublishing func() bool
 	// Port is the cell's mesh port, which WireGuard shares.
 	Port uint16
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // Publication tells runnerd which ports to publish although no instance may run here. runnerd checks them against host
-// policy and holds them, and bpfd chooses their backends.
+// policy and holds them unless their workload is stopped, and bpfd chooses their backends.
 type Publication struct {
 	// HasNetwork is set if this cell has the cluster network. Otherwise every port behaves as with mode=host.
 	HasNetwork bool
@@ -216,6 +216,22 @@ func publishedTarget(running, desired *workload.Spec, port workload.Port) uint16
 	}
 
 	return 0
+}
+
+// markClosingPorts marks the stopped workloads whose ports runnerd may still hold.
+func (c *Controller) markClosingPorts(page []api.WorkloadStatus) {
+	isPublishing := c.ports.isStale || (c.config.IsPublishing != nil && c.config.IsPublishing())
+	for i := range page {
+		name := schema.WorkloadName(page[i].Key)
+		if _, spec := c.workloads.Named(name); spec == nil || spec.Replicas > 0 {
+			continue
+		}
+
+		// An earlier revision keeps the ports that the stopped one lacks until it has exited.
+		if s := c.service(name); s.hasClusterPorts() {
+			page[i].ClosesPorts = isPublishing || s.spec.Replicas > 0 || len(c.ports.kept[name]) > 0
+		}
+	}
 }
 
 func (p *portClaims) alarms(page []api.WorkloadStatus, raise func(api.Alarm)) {

@@ -71,6 +71,7 @@ func (c *Controller) statusPage(status *api.Status, after string) {
 		status.ClusterNetwork = new(api.ClusterNetwork)
 	}
 
+	c.markClosingPorts(status.Workloads)
 	for s := range c.addressed() {
 		earlier := after != "" && s.key <= after
 		later := status.Next != "" && s.key > status.Next
@@ -263,8 +264,8 @@ func (c *Controller) describeService(s *service) api.ServiceInfo {
 	}
 
 	for _, port := range s.spec.Ports {
-		// edged listens on the port of an edge service itself, and a deleted workload no longer publishes any.
-		if port.Host != 0 && !s.isForEdges() && !s.isDeleted {
+		// edged listens on the port of an edge service itself, and a deleted or stopped workload publishes none.
+		if port.Host != 0 && !s.isForEdges() && !s.isDeleted && s.spec.Replicas > 0 {
 			info.Published = append(info.Published, strings.Join(port.Words(), " "))
 		}
 	}

@@ -31,6 +31,25 @@ type Publication struct {
 	Ports map[workload.Port]string
 	// EdgeHolds has those of Ports on which the edge listens. Their rules take its clients, and its socket stands in for ours.
 	EdgeHolds map[workload.Port]bool
+	// Vacated has the numbers and protocols of the ports of stopped workloads. It does not survive a restart of runnerd.
+	Vacated map[workload.Port]bool
+}
+
+// Vacate adds the ports of a stopped workload. Any program may have them, and the workload's start does not wait for vacancy.
+func (p *Publication) Vacate(ports []workload.Port) {
+	if p.Vacated == nil {
+		p.Vacated = map[workload.Port]bool{}
+	}
+	for _, port := range ports {
+		p.Vacated[numberOf(port)] = true
+	}
+}
+
+// IsEmpty reports whether no workload has a port. The network stays up for a stopped one, which then starts sooner.
+func (p Publication) IsEmpty() bool { return len(p.Ports) == 0 && len(p.Vacated) == 0 }
+
+func numberOf(port workload.Port) workload.Port {
+	return workload.Port{Host: port.Host, Protocol: port.Protocol}
 }
 
 // PublishAtEdge adds a port on which the edge listens.
@@ -80,7 +99,8 @@ func (n *Network) Publish(p Publication, settings policy.Network) error {
 	defer n.mutex.Unlock()
 
 	n.pool.publication = p
-	if len(p.Ports) > 0 {
+	maps.DeleteFunc(n.pool.contested, func(number workload.Port, _ bool) bool { return p.Vacated[number] })
+	if !p.IsEmpty() {
 		if err := n.choose(Request{Settings: settings}); err != nil {
 			return err
 		}
@@ -152,7 +172,7 @@ func (n *Network) holdClusterPorts() (added []workload.Port) {
 			continue
 		}
 
-		number := workload.Port{Host: port.Host, Protocol: port.Protocol}
+		number := numberOf(port)
 		c := n.clusterPorts[port]
 		if c == nil {
 			c = new(clusterPort)

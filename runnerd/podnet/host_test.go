@@ -361,6 +361,33 @@ func TestOneContainerCannotUseUpConntrack(t *testing.T) {
 	}
 }
 
+// certbot takes port 80 between a stop and a start. The port's history must not delay that start.
+func TestAStoppedWorkloadLeavesItsPortAndTakesItBackAtOnce(t *testing.T) {
+	s := newStage(t)
+	s.n.vacancy = time.Hour
+	port := workload.Port{Host: 8201}
+	running, stopped := Publication{IsEnabled: true, Ports: map[workload.Port]string{port: "spread.web"}}, Publication{IsEnabled: true}
+	stopped.Vacate([]workload.Port{port})
+
+	listener, err := net.Listen("tcp", ":8201")
+	s.must(err)
+	s.must(s.n.Publish(running, policy.Network{}))
+	for range 2 {
+		s.must(s.n.Publish(stopped, policy.Network{}))
+		listener.Close()
+		listener, err = net.Listen("tcp", ":8201")
+		s.must(err)
+		listener.Close()
+
+		s.must(s.n.Publish(running, policy.Network{}))
+		if len(s.n.heldClusterPorts()) != 1 {
+			t.Fatalf("the start has not taken the free port: %v", s.n.SkippedPorts())
+		}
+	}
+
+	s.must(s.n.Publish(Publication{}, policy.Network{}))
+}
+
 // A program that has had a port gets time to bind it again, even if runnerd starts first or meshd asks for the port anew.
 func TestClusterPortWaitsForTheProgramThatHadIt(t *testing.T) {
 	s := newStage(t)

@@ -47,7 +47,7 @@ type pool struct {
 }
 
 // isIdle reports whether nothing needs the bridge and the rules.
-func (p *pool) isIdle() bool { return len(p.leases) == 0 && len(p.publication.Ports) == 0 }
+func (p *pool) isIdle() bool { return len(p.leases) == 0 && p.publication.IsEmpty() }
 
 // ownPorts returns those of a container's published ports that it holds itself.
 func (p *pool) ownPorts(ports []workload.Port) []workload.Port {

@@ -31,7 +31,7 @@ var shownFields = map[string]string{
 	"api.PushedImage": "Digest Cells",
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
-		"Stopped Release Restoring VolumeGroup EveryCell RouteProblem HeldRequests",
+		"Stopped Release Restoring VolumeGroup EveryCell RouteProblem HeldRequests ClosesPorts",
 	"api.InstanceInfo":   "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo",
 	"api.ConflictInfo":   "Key Digest Values",
 	"api.Explanation":    "Key State Reason Notes Ranking Denials Admission Runs",

@@ -54,8 +54,10 @@ type Client struct {
 
 	unsent []byte // rest of an encoded Start that is being sent in fragments
 
-	publication     []*runnerpb.Publish
-	publicationSent int // number of its parts
+	publication       []*runnerpb.Publish
+	publicationSent   int    // number of its parts
+	serial, published uint64 // of that publication, and of the one that runnerd has confirmed
+	isReporting       bool   // runnerd is connected, and has sent published
 
 	link         *helperlink.Link
 	orchestrator *workloads.Orchestrator
@@ -123,6 +125,7 @@ func (c *Client) Retry() {
 // Disconnected implements helperlink.Client.
 func (c *Client) Disconnected() {
 	c.unsent, c.statements = nil, nil
+	c.isReporting = false
 	c.observers.Disconnected()
 	c.orchestrator.HelperGone()
 }
@@ -166,6 +169,7 @@ func (c *Client) Event(event *runnerpb.Event) error {
 	case *runnerpb.Event_BlobRequest:
 		return c.observers.BlobRequest(body.BlobRequest)
 	case *runnerpb.Event_Network:
+		c.published, c.isReporting = body.Network.Published, true
 		return c.observers.Network(body.Network)
 	case *runnerpb.Event_KeptImages:
 		return c.observers.KeptImages(body.KeptImages)

@@ -25,11 +25,15 @@ func (c *Client) Publish(p network.Publication) {
 		part.Workloads = append(part.Workloads, &runnerpb.Publisher{Key: w.Key, Spec: spec})
 	}
 
-	part.Last = true
+	c.serial++
+	part.Last, part.Serial = true, c.serial
 	part.ClusterNetwork = p.HasNetwork
 	c.publicationSent = 0
 	c.sendPublication()
 }
+
+// IsPublishing reports whether runnerd has yet to confirm the last argument of Publish. One that is down holds no ports.
+func (c *Client) IsPublishing() bool { return c.isReporting && c.published != c.serial }
 
 // sendPublication sends until the ring is full. Retry continues.
 func (c *Client) sendPublication() {
