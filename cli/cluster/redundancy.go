@@ -35,6 +35,16 @@ func printAdvisedRedundancy(w io.Writer, a *client.App, list []projects.Redundan
 	}
 }
 
+// PrintTied names the services that no other host could run, and reports whether there are any.
+func PrintTied(w io.Writer, status *api.Status) bool {
+	list := projects.TiedServices(status)
+	for _, tied := range list {
+		output.PrintWrapped(w, "TIED  ", client.NameOf(tied.Key)+" has no failover, because no other host could run it")
+		output.PrintWrapped(w, "      ", client.WithHostNames(status, tied.Reason))
+	}
+	return len(list) > 0
+}
+
 func hasUnprotectedData(status *api.Status) bool {
 	return slices.ContainsFunc(projects.RedundancyOf(status), func(r projects.Redundancy) bool { return r.IsUnprotected })
 }

@@ -179,6 +179,10 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 		fmt.Fprintln(w)
 	}
 
+	if PrintTied(w, status) {
+		fmt.Fprintln(w)
+	}
+
 	switch {
 	case len(v.names) == 0:
 		if redundancy := projects.RedundancyOf(status); len(redundancy) > 0 {

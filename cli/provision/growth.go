@@ -139,6 +139,7 @@ func (c *change) reportRedundancy(ctx context.Context) error {
 
 	var text strings.Builder
 	cluster.PrintRedundancy(&text, list...)
+	cluster.PrintTied(&text, status)
 	for line := range strings.Lines(text.String()) {
 		c.app.Data("%s", strings.TrimSuffix(line, "\n"))
 	}

@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/projects"
 	"colloid.net/ipc/api"
 )
 
@@ -39,6 +40,10 @@ func PrintList(a *client.App, status *api.Status) error {
 		}
 		if v.HistoryBytes > 0 { // a new owner measures the history only when it mounts the volume
 			history = volumeSize(v.HistoryBytes)
+		}
+
+		if projects.IsTied(status, v) {
+			v.Failover = "none"
 		}
 
 		t.Row(v.Name, kindOf(&v), string(v.State), output.OrDash(client.CellName(status, v.Owner)), size, history, room,

@@ -26,6 +26,7 @@ type Redundancy struct {
 type copies struct {
 	complete, wanted int
 	failsOver        bool
+	isTied           bool // no other host could run a service that uses the volume
 	isLossy          bool // a snapshot volume
 	hasBackup        bool
 	awaitsHost       bool // a missing copy is on a host that is down
@@ -67,7 +68,7 @@ func RedundancyOf(status *api.Status) (list []Redundancy) {
 // leaves out.
 func FailsOver(status *api.Status, v api.VolumeStatus) (failsOver, isKnown bool) {
 	c := copiesOf(status, v)
-	return c.failsOver && c.complete > 1, c.areComparable(v) && v.State != api.VolumeUnused
+	return c.failsOver && c.complete > 1 && !c.isTied, c.areComparable(v) && v.State != api.VolumeUnused
 }
 
 // RedundancyOfNewVolume describes a volume with default settings, once all hosts have their copies.
@@ -107,6 +108,7 @@ func copiesOf(status *api.Status, v api.VolumeStatus) copies {
 	// The volume's own word assumes that all its voters work.
 	keepsMajority := c.complete == voters || c.complete-1 > voters/2
 	c.failsOver = v.Failover == "ap" || (v.Failover == "quorum" && keepsMajority)
+	c.isTied = IsTied(status, v)
 	return c
 }
 
@@ -142,6 +144,9 @@ func (c copies) describe(status *api.Status) Redundancy {
 		if c.awaitsHost {
 			r.Cost = "If its host dies too, the data that the missing hosts lack is lost."
 		}
+	case c.isTied:
+		r.Summary = count + " copies, no failover"
+		r.Cost = "If its host dies, its services are down until that host returns, because no other host could run them. " + loss
 	case c.failsOver:
 		r.Summary = count + " copies, automatic failover"
 		r.Cost = "If a host dies, another host takes over its volumes. " + loss
@@ -171,7 +176,7 @@ func (c copies) nextStep(status *api.Status) string {
 	case !c.isLossy && c.wanted == len(status.SyncCells) && c.wanted < min(hosts, workload.ReplicationFactorDefault):
 		return "Some hosts do not accept synchronous volumes. Run `colloid doctor` there, " +
 			"and `colloid cluster policy add mountd 'sync_volumes true' --replace`."
-	case c.complete == 2 && !c.isLossy && status.Witness == nil:
+	case c.complete == 2 && !c.isLossy && status.Witness == nil && !c.isTied:
 		return "For automatic failover, add a witness with `colloid cluster witness set`, or use three hosts."
 	case c.complete == 2 && hosts == 2 && (c.isLossy || isBackedUp):
 		return "For a third copy, run `colloid cells add USER@HOST`."

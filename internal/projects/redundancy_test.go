@@ -74,3 +74,28 @@ func TestALeaseIsNoDataToProtect(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 }
+
+func TestAServiceThatNoOtherHostCouldRunIsPromisedNoFailover(t *testing.T) {
+	const key = "stateful.db"
+	for name, test := range map[string]struct {
+		reason string
+		alarm  api.Alarm
+		isTied bool
+	}{
+		"an obstacle on each host": {reason: "on 1: its host lacks /dev/dri", isTied: true},
+		"crowded hosts":            {alarm: api.AlarmWorkloadNoFailover.Warning("db: no room", ""), isTied: true},
+		"a fetch that fails":       {alarm: api.AlarmWorkloadSlowFailover.Warning("db: no image", ""), isTied: true},
+		"a fetch in progress":      {alarm: api.AlarmWorkloadSlowFailover.New(api.Info, "db: fetching", "")},
+	} {
+		status := statusWith("ccc", "quorum")
+		status.Volumes[0].Workloads = []string{key}
+		status.Workloads = []api.WorkloadStatus{{Key: key, NoOtherHost: test.reason}, {Key: "spread.web"}}
+		status.Alarms = []api.Alarm{test.alarm.ForWorkload(key)}
+
+		tied, summary := TiedServices(status), RedundancyOf(status)[0].Summary
+		failsOver, _ := FailsOver(status, status.Volumes[0])
+		if (len(tied) == 1) != test.isTied || failsOver == test.isTied || (summary == "Three copies, no failover") != test.isTied {
+			t.Errorf("%s: got %v, %q, and the failover %v", name, tied, summary, failsOver)
+		}
+	}
+}

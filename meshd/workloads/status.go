@@ -97,6 +97,7 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 	failovers := newForecast(r.tenancy)
 	for i := range status.Workloads {
 		view := r.views.workloads[status.Workloads[i].Key]
+		status.Workloads[i].NoOtherHost = failovers.noOtherHost(view)
 		failovers.alarm(view, status.Raise)
 		r.slowFailoverAlarm(view, status.Raise)
 		r.workloadAlarms(&status.Workloads[i], func(alarm api.Alarm) { status.Raise(alarm.Everywhere()) })

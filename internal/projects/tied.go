@@ -1,0 +1,43 @@
+package projects
+
+import (
+	"slices"
+	"strings"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// Tied is a service that no other host could run.
+type Tied struct {
+	Key    string
+	Reason string // names cells by their IDs
+}
+
+// TiedServices returns the services that would stay down with their host, although the cluster has other hosts.
+func TiedServices(status *api.Status) (list []Tied) {
+	// An alarm has what depends on the host's other workloads, and what only the host that fetches an image knows.
+	alarmed := map[string]string{}
+	for _, alarm := range status.Alarms {
+		lacksImage := alarm.Code == api.AlarmWorkloadSlowFailover && alarm.Severity != api.Info
+		if lacksImage || alarm.Code == api.AlarmWorkloadNoFailover {
+			_, name, _ := workload.SplitKey(alarm.Workload)
+			alarmed[alarm.Workload] = strings.TrimPrefix(alarm.Text, name+": ")
+		}
+	}
+
+	for _, w := range status.Workloads {
+		switch {
+		case w.NoOtherHost != "":
+			list = append(list, Tied{w.Key, w.NoOtherHost})
+		case alarmed[w.Key] != "":
+			list = append(list, Tied{w.Key, alarmed[w.Key]})
+		}
+	}
+	return list
+}
+
+// IsTied reports whether one of the [TiedServices] uses a volume.
+func IsTied(status *api.Status, v api.VolumeStatus) bool {
+	return slices.ContainsFunc(TiedServices(status), func(tied Tied) bool { return slices.Contains(v.Workloads, tied.Key) })
+}
