@@ -1,5 +1,5 @@
 // Package backup is the backup unit. It saves a cluster's volumes and definitions to a restic repository, and reads them
-// back for "colloid backups restore".
+// back for "colloid restore".
 //
 // The unit treats meshd as compromised. The destination, its credentials, the schedule and the retention come only from
 // backup.policy. Requests can list backups, read one or ask for a new one, and no backup displaces an older one; see
