@@ -24,7 +24,20 @@ const (
 const (
 	NoUpdates Name = "no-updates"
 	LocalLogs Name = "local-logs"
+
+	// Stop stands for all results of StopOf.
+	Stop Name = stopPrefix + "NAME"
 )
+
+const stopPrefix = "stop-"
+
+// StopOf returns the name that lets a move stop a container or a project that stays under Docker.
+func StopOf(neighbour string) Name { return Name(stopPrefix + neighbour) }
+
+// Covers reports whether a command that knows a name takes another.
+func (n Name) Covers(other Name) bool {
+	return n == other || (n == Stop && strings.HasPrefix(string(other), stopPrefix) && other != stopPrefix)
+}
 
 // The refusals about data.
 const (

@@ -25,7 +25,7 @@ func (f *acceptFlag) Type() string { return "NAME" }
 // Set implements pflag.Value. It takes one name, or several with commas between them.
 func (f *acceptFlag) Set(text string) error {
 	for word := range strings.SplitSeq(text, ",") {
-		if !slices.Contains(f.known, accept.Name(word)) {
+		if !slices.ContainsFunc(f.known, func(known accept.Name) bool { return known.Covers(accept.Name(word)) }) {
 			return fmt.Errorf("this command has no refusal with the name %.40q, expected one of %s", word, accept.Join(f.known))
 		}
 		*f.accepted = append(*f.accepted, accept.Name(word))

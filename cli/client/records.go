@@ -72,7 +72,7 @@ func (a *App) OfferedDirectories(project string) Record[[]string] {
 	return recordIn[[]string](a.PushedImages(), "offered "+project)
 }
 
-// MoveJournal returns the record of an unfinished move of a project from this machine's Docker.
+// MoveJournal returns the record in which format 2 has kept an unfinished move of a project from this machine's Docker.
 func MoveJournal[T any](a *App, project string) Record[T] {
 	return recordIn[T](a.PushedImages(), "move "+project)
 }

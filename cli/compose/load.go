@@ -18,7 +18,12 @@ import (
 
 // openFiles loads a project as docker compose does.
 func (p *Project) openFiles(o Options) (*types.Project, error) {
-	options, err := cli.NewProjectOptions(o.Files, cli.WithWorkingDirectory(o.Directory), cli.WithEnv(o.Variables), cli.WithOsEnv,
+	environment := cli.ProjectOptionsFn(cli.WithOsEnv)
+	if o.IgnoresEnvironment {
+		environment = cli.WithEnv([]string{"PWD=" + o.Directory})
+	}
+
+	options, err := cli.NewProjectOptions(o.Files, cli.WithWorkingDirectory(o.Directory), cli.WithEnv(o.Variables), environment,
 		cli.WithEnvFiles(o.EnvFiles...), p.admitNamed(o), p.withDotEnv, cli.WithName(o.Name))
 	if err != nil {
 		return nil, err

@@ -46,6 +46,17 @@ func Propose(s *client.Session, goal plan.Goal) (*Change, error) {
 	return c, err
 }
 
+// Part returns a change with only the steps and the fills of one project. It shares those, and keeps all findings.
+func (c *Change) Part(project string) *Change {
+	part, own := *c, *c.Plan
+	part.Plan = &own
+	own.Steps = slices.DeleteFunc(slices.Clone(c.Steps), func(st *plan.Step) bool { return st.Spec.Project != project })
+
+	keys := keysOfSteps(own.Steps)
+	own.Fills = slices.DeleteFunc(slices.Clone(c.Fills), func(f *plan.Fill) bool { return !slices.Contains(keys, f.Workloads[0]) })
+	return &part
+}
+
 // agreeOnPlan plans on the view of each host. The views have the same workloads: the newest whose signatures have been verified,
 // so that no host can hide or replay one. Everything else is a host's own word, and counts only if another host's word leads to
 // the same plan.

@@ -3,26 +3,29 @@ package workloads
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/deploy"
+	"colloid.net/cli/compose"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/move"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/workload"
 )
 
 // moveFlags are the flags with which a script answers the questions of a move from Docker.
 type moveFlags struct {
-	project string
-	link    bool
+	projects []string
+	link     bool
 }
 
 func (f *moveFlags) register(a *client.App, command *cobra.Command) {
 	a.RegisterAccept(command, move.AcceptNames...)
-	command.Flags().StringVar(&f.project, "from-docker", "", "move the `PROJECT` with this name from this host's Docker, without a question")
+	command.Flags().StringSliceVar(&f.projects, "from-docker", nil,
+		"move these `PROJECTS` from this host's Docker without a question: this one, and all that share networks with it")
 	command.Flags().BoolVar(&f.link, "link-docker", false, "with --from-docker, send docker commands for moved projects to Colloid")
 	for _, other := range []string{"start-empty", "await-import", "import-from", "data-from", "no-start"} {
 		command.MarkFlagsMutuallyExclusive("from-docker", other)
@@ -58,45 +61,66 @@ func (f fileFlags) refuseBesideDocker(ctx context.Context, s *client.Session, pr
 }
 
 // findMove returns the move that `up` has to make or to finish, or nil.
-func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedProject, all []draft) (m *move.Move, err error) {
-	if f.move.link && f.move.project == "" {
+func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedProject, all []draft) (set *move.Set, err error) {
+	if f.move.link && len(f.move.projects) == 0 {
 		return nil, exit.Errorf(exit.Usage, "--link-docker requires --from-docker\n  After a move, run `colloid moved link` instead.")
 	}
 
 	// A script may repeat its command after the move, and expects the same end.
-	if f.move.project != "" {
+	if len(f.move.projects) > 0 {
 		f.Wait.Enabled, f.Wait.LikeCompose = true, false
 	}
 
-	r := f.files.moveRequest(project, all)
-	r.MayMove, r.Force = true, f.force
-	r.Confirmed, r.LinkDocker = f.move.project, f.move.link
+	r := f.memberRequest(a, project, all)
+	r.Force, r.DryRun, r.Allowed, r.EnvFiles = f.force, f.DryRun, f.files.allowed, f.files.compose.EnvFiles
+	r.Confirmed, r.LinkDocker = strings.Join(f.move.projects, ","), f.move.link
+	r.Prepare = func(other *compose.Project) (move.Request, error) { return f.prepareMember(a, other) }
 	err = a.With(func(s *client.Session) error {
-		m, err = move.Find(ctx, s, r)
+		set, err = move.Find(ctx, s, r)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 
-	hasMoved := m == nil || m.IsReleased()
+	hasMoved := set == nil || set.IsReleased()
 	if hasMoved && f.move.link && !f.DryRun {
-		return m, hostsetup.Link(ctx, a)
+		return set, hostsetup.Link(ctx, a)
 	}
-	return m, nil
+	return set, nil
 }
 
-// runMove moves a project from Docker.
-func (f *upFlags) runMove(ctx context.Context, a *client.App, m *move.Move, project *placedProject, all []draft) error {
-	if f.noStart || f.files.imports.Host != "" {
-		return exit.Rejected("Docker has the project " + project.Spelling + ", and a move takes neither --no-start nor --import-from")
+// prepareMember returns the request for a project that moves together with the command's own, as if `up` had no flags.
+func (f *upFlags) prepareMember(a *client.App, project *compose.Project) (move.Request, error) {
+	plain := upFlags{files: fileFlags{files: project.Files, opened: project, allowed: f.files.allowed, verbose: f.files.verbose}}
+	all, placed, err := prepareProject(a, plain.files, project)
+	if err != nil {
+		return move.Request{}, err
 	}
-
-	if f.build.always || f.files.pull {
-		return m.WithRefusals(exit.Rejected("a move keeps the images that Docker runs, so it takes neither --build nor --pull always\n" +
-			"  Move the project without that flag, and then repeat this command."))
+	if err := plain.adjust(placed, all); err != nil {
+		return move.Request{}, err
 	}
+	return plain.memberRequest(a, placed, all), nil
+}
 
+// memberRequest is like moveRequest for a project that `up` may move.
+func (f *upFlags) memberRequest(a *client.App, project *placedProject, all []draft) move.Request {
+	r := f.files.moveRequest(project, all)
+	r.MayMove, r.File = true, f.files.inRepository()
+	r.Deployed = func() { project.rememberWarnings(a) }
+	r.Complete = func(ctx context.Context, s *client.Session, m *move.Move) ([]plan.Desired, error) {
+		if err := takeFromDocker(m, all); err != nil {
+			return nil, err
+		}
+
+		goal, _, err := f.files.complete(ctx, s, all)
+		return goal.Workloads, err
+	}
+	return r
+}
+
+// takeFromDocker leaves the images and the data of some services to a move.
+func takeFromDocker(m *move.Move, all []draft) error {
 	for i := range all {
 		d := &all[i]
 		if image := m.Image(d.Key); image != nil {
@@ -108,25 +132,25 @@ func (f *upFlags) runMove(ctx context.Context, a *client.App, m *move.Move, proj
 		}
 		d.Sources = nil // the move reads them as root, once Docker has stopped
 	}
+	return nil
+}
 
-	return a.With(func(s *client.Session) error {
-		goal, _, err := f.files.complete(ctx, s, all)
-		if err != nil {
-			return m.WithRefusals(err)
-		}
+// runMove moves a set of projects from Docker.
+func (f *upFlags) runMove(ctx context.Context, a *client.App, set *move.Set, project *placedProject) error {
+	if f.noStart || f.files.imports.Host != "" {
+		return exit.Rejected("Docker has the project " + project.Spelling + ", and a move takes neither --no-start nor --import-from")
+	}
 
-		goal.Force = f.force
-		err = m.Run(ctx, s, goal, &deploy.Deployment{Flags: f.Flags, File: f.files.inRepository()})
-		if err == nil && !f.DryRun {
-			project.rememberWarnings(a)
-		}
-		return err
-	})
+	if f.build.always || f.files.pull {
+		return set.WithRefusals(exit.Rejected("a move keeps the images that Docker runs, so it takes neither --build nor --pull always\n" +
+			"  Move the project without that flag, and then repeat this command."))
+	}
+	return a.With(func(s *client.Session) error { return set.Run(ctx, s, f.Flags) })
 }
 
 // finishMove is an ordinary deploy of a project whose move has been released, but has not ended.
-func (f *upFlags) finishMove(ctx context.Context, a *client.App, m *move.Move, project *placedProject, all []draft) error {
-	if err := a.With(func(s *client.Session) error { return m.Resume(ctx, s) }); err != nil {
+func (f *upFlags) finishMove(ctx context.Context, a *client.App, set *move.Set, project *placedProject, all []draft) error {
+	if err := a.With(func(s *client.Session) error { return set.Resume(ctx, s) }); err != nil {
 		return err
 	}
 	if err := f.build.buildNeeded(ctx, a, project, all); err != nil {
@@ -134,5 +158,5 @@ func (f *upFlags) finishMove(ctx context.Context, a *client.App, m *move.Move, p
 	}
 
 	f.Wait.Enabled, f.endsMove = true, true
-	return m.Finish(ctx, f.apply(ctx, a, f.files, project, all))
+	return set.Finish(ctx, f.Flags, f.apply(ctx, a, f.files, project, all))
 }

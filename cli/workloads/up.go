@@ -3,6 +3,7 @@ package workloads
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -10,7 +11,9 @@ import (
 
 	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/docker/move"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/logs"
 	"colloid.net/internal/workload"
@@ -41,9 +44,10 @@ command deploys only those services and their dependencies.
 With -d, the command returns once the containers run. Without -d, it then prints their logs until they have all exited.
 Ctrl-C ends only the logs: the services keep running until "colloid down".
 
-If Docker has the project on this host, the command moves it, with its data and its images. It shows a plan and asks
-first; a script passes --from-docker. It then waits until the project is ready, and prints no logs. If a move is
-interrupted, repeat the command, or run "colloid moved abandon". --start-empty leaves Docker alone instead.
+If Docker has the project on this host, the command moves it, with its data and its images, and together with all projects
+that share networks with it. It shows a plan and asks first; a script lists the projects in --from-docker. It then waits until
+they are ready, and prints no logs. If a move is interrupted, repeat the command, or run "colloid moved abandon".
+--start-empty leaves Docker alone instead.
 
 A VOLUME of the image becomes a replicated volume when a service with one container is first deployed. Anonymous volumes keep
 their data after "colloid down", so the command refuses a new image whose files they would hide. -V refills those volumes. With
@@ -102,6 +106,15 @@ func (f *upFlags) run(ctx context.Context, a *client.App) (err error) {
 	a.Announce(project.Name)
 	defer func() { err = f.startStored(ctx, a, project, err) }()
 
+	for {
+		if err := f.deploy(ctx, a, project); !errors.Is(err, move.ErrOvertaken) {
+			return err
+		}
+	}
+}
+
+// deploy deploys or moves a project that has been loaded.
+func (f *upFlags) deploy(ctx context.Context, a *client.App, project *compose.Project) error {
 	all, placed, err := prepareProject(a, f.files, project)
 	if err != nil {
 		return err
@@ -113,13 +126,16 @@ func (f *upFlags) run(ctx context.Context, a *client.App) (err error) {
 		return err
 	}
 
-	switch m, err := f.findMove(ctx, a, placed, all); {
+	set, err := f.findMove(ctx, a, placed, all)
+	defer set.Close()
+
+	switch {
 	case err != nil:
 		return err
-	case m != nil && !m.IsReleased():
-		return f.runMove(ctx, a, m, placed, all)
-	case m != nil && !f.DryRun && !f.noStart:
-		return f.finishMove(ctx, a, m, placed, all)
+	case set != nil && !set.IsReleased():
+		return f.runMove(ctx, a, set, placed)
+	case set != nil && !f.DryRun && !f.noStart:
+		return f.finishMove(ctx, a, set, placed, all)
 	}
 
 	if err := f.build.buildNeeded(ctx, a, placed, all); err != nil {

@@ -112,8 +112,11 @@ var unfuzzed = map[string]string{
 
 	"cli/docker/engine readJSON":               "passes the operator's own file to encoding/json",
 	"cli/docker/engine Client.inspect":         "passes its input to encoding/json",
-	"cli/docker/move loadJournal":              "passes its input to encoding/json",
-	"cli/docker/move readState":                "only selects among decoded specs",
+	"cli/docker/hostsetup ReadJournal":         "passes its input to encoding/json",
+	"cli/docker/hostsetup keepJournal":         "passes its input to encoding/json",
+	"cli/docker/hostsetup LockMoves":           "passes the replies of root's process to encoding/json",
+	"cli/docker/move origin.load":              "only checks paths, and calls the loader of Compose files",
+	"cli/docker/move readAbandoned":            "only selects among decoded specs",
 	"cli/client Session.LocalCell":             "passes its input to encoding/json",
 	"cli/docker/engine DataDirectory":          "passes its input to encoding/json",
 	"cli/docker/engine Client.Query":           "passes its input to encoding/json",

@@ -119,7 +119,7 @@ func TestMoveSurvivesAFaultAtEachStep(t *testing.T) {
 		h.asRoot(policies+"; ! colloid moved ls | grep shop", "{always 0} {unless-stopped 0} {on-failure 7}")
 	}
 
-	for step, signal := range map[string]string{"before-stop": "INT", "update": "HUP", "events": "TERM"} {
+	for step, signal := range map[string]string{"before-stop": "INT", "update": "TERM", "events": "TERM"} {
 		h.step(signal+" at "+step, func() {
 			h.moveUntil(step)
 			h.resumeMove("kill -"+signal+" "+pid, "Docker has it as before")
@@ -135,7 +135,7 @@ func TestMoveSurvivesAFaultAtEachStep(t *testing.T) {
 
 	h.step("a cron job starts the database after the copy", func() {
 		h.moveUntil("before-update")
-		h.expectAs("admin", 5, "cd shop; colloid up --from-docker=shop", "another command is moving")
+		h.expectAs("admin", 124, "cd shop; timeout 10 colloid up --from-docker=shop", "waiting for another command")
 		h.resumeMove("docker start shop_db; docker stop shop_db", "something has started Docker's container shop_db")
 		isBackInDocker()
 	})

@@ -32,14 +32,14 @@ var mutants = []mutant{
 	},
 	{
 		name:  "move-ignores-a-container-that-has-come-and-gone",
-		file:  "cli/docker/move/move.go",
+		file:  "cli/docker/move/stop.go",
 		edits: []edit{{"len(names) > 0 {\n\t\treturn startedError", "len(names) > 1 {\n\t\treturn startedError"}},
 		suite: suite{"cli/workloads/commandtest", "TestFailedMoveRestartsDockerAndKeepsItsHold"},
 	},
 	{
 		name:  "move-copies-again-after-a-partial-release",
 		file:  "cli/docker/move/stage.go",
-		edits: []edit{{"return p.any(isRunnable)", "return false"}},
+		edits: []edit{{"return isRunnable(spec) && spec.RestoreID >= id", "return spec.RestoreID > id"}},
 		suite: suite{"cli/workloads/commandtest", "TestMoveNeverTurnsBackAfterItsFirstRelease"},
 	},
 

@@ -43,6 +43,7 @@ type Container struct {
 	}
 	HostConfig struct {
 		RestartPolicy RestartPolicy
+		AutoRemove    bool
 		NetworkMode   string
 		PortBindings  map[string][]struct{ HostIP, HostPort string } // by PORT/PROTOCOL
 		CapAdd        []string

@@ -32,6 +32,7 @@ containers then work in Colloid's commands. Once docker is linked to Colloid, th
 	}
 
 	command.AddCommand(listCommand(a), removeCommand(a), linkCommand(a), unlinkCommand(a), listInputCommand(a))
+	command.AddCommand(journalCommand(a))
 	return command
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -60,6 +61,9 @@ func (s *survey) checkSettings(c engine.Container, image *engine.Image) {
 	}
 
 	remedy := "Use the files and the variables with which Docker runs the project."
+	if s.hasJoined {
+		remedy = "Put the project's variables in " + filepath.Join(s.project.Model().WorkingDir, ".env") + ", and run `docker compose up -d` there."
+	}
 	if flags := flagsOf(c); len(flags) > 0 {
 		remedy += " Docker Compose had " + cmdline.Format("%s", flags) + "."
 	}

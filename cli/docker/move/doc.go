@@ -1,6 +1,7 @@
-// Package move takes a Compose project from this host's Docker into the cluster.
+// Package move takes Compose projects from this host's Docker into the cluster.
 //
-// [Find] asks Docker for the project. [Move.Run] then shows all refusals or one plan, and takes these steps:
+// [Find] asks Docker for a project, and for all that share networks with it. Those are a [Set], and each is a [Move]. [Set.Run]
+// shows all refusals or one plan, and takes each of these steps for every project before it takes the next:
 //
 //  1. Send the images, and write the project held, without ports or routes.
 //  2. Empty the project's volumes, and copy what can be copied while Docker serves.

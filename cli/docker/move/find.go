@@ -1,11 +1,10 @@
 package move
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
+	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
@@ -16,7 +15,6 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 )
 
 // Request is a command that deploys services of a Compose project.
@@ -34,14 +32,28 @@ type Request struct {
 	// LeavesDocker is set if the operator has chosen to start without Docker's data.
 	LeavesDocker bool
 
-	Confirmed  string // the value of --from-docker
+	Confirmed  string // the names in --from-docker, separated by commas
 	LinkDocker bool
 	Force      bool
+	DryRun     bool
+	Allowed    []string // the values of --allow-path
+	EnvFiles   []string // those with which the project has been loaded
+
+	// The remaining fields are needed only with MayMove.
+
+	File string // see deploy.Deployment
+	// Complete returns the project's services without sources, and pinned to the images that [Move.Image] returns.
+	Complete func(context.Context, *client.Session, *Move) ([]plan.Desired, error)
+	// Deployed is called once the cluster has those services.
+	Deployed func()
+	// Prepare returns the request for all enabled services of a further project.
+	Prepare func(*compose.Project) (Request, error)
 }
 
-// Move is the move of one project.
+// Move is the move of one project, which is a member of a [Set].
 type Move struct {
 	Request
+	set    *Set
 	app    *client.App
 	docker *engine.Client
 	host   string // the ID of this host's cell
@@ -53,19 +65,16 @@ type Move struct {
 	journal   *journal                 // nil before the first attempt
 	images    map[string]*serviceImage // by the key of the workload
 	hostPorts []uint64                 // of this host's programs to which the containers are connected
-	attempt   plan.Move
-	remarks   []string // for the end of the output
+	goal      []plan.Desired           // its part of the set's goal
+	proposal  proposal                 // its part of the set's plan
+	remarks   []string                 // for the end of the output
 }
 
-// errBusy means that another process has the lock of the project.
-var errBusy = exit.Errorf(exit.Conflict, "another command is moving this project from Docker\n  Wait for that command.")
-
 // Find returns the move that a request needs, or nil if the request is an ordinary deploy. It refuses only a move about
-// which no plan could be made. Run reports all other refusals together.
-func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
-	m := &Move{Request: r, app: s.App}
+// which no plan could be made. Run reports all other refusals together. The caller must close the set.
+func Find(ctx context.Context, s *client.Session, r Request) (*Set, error) {
 	name := r.Project.Spelling
-	if r.Confirmed != "" && r.Confirmed != name {
+	if r.Confirmed != "" && !slices.Contains(r.confirmed(), name) {
 		return nil, exit.Rejected(fmt.Sprintf("--from-docker names %.80s, but this project is %s", r.Confirmed, name))
 	}
 
@@ -73,85 +82,121 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Move, error) {
 	if err != nil {
 		return nil, err
 	}
-
-	m.host = host
-	if m.host == "" {
-		return nil, m.refuseFlag("this machine is not a host of the cluster\n  Run the command on the Docker host.")
+	if host == "" {
+		return nil, r.refuseFlag("this machine is not a host of the cluster\n  Run the command on the Docker host.")
 	}
 
-	state, err := readState(s, r.Project.Name)
+	set := &Set{app: s.App}
+	set.journals, err = readJournal(s.App)
 	if err != nil {
 		return nil, err
 	}
 
-	list, err := movedlist.Read(s.App.Variable)
-	if err != nil {
-		return nil, exit.Errorf(exit.Failed, "%w", err)
-	}
-
-	m.journal = loadJournal(s.App, name)
-	m.stage = stageOf(state, m.journal, list.Project(name) != nil)
-	mayAsk := !r.OnlyWarns && state.operator.Role != trust.RoleDeploy
-
-	switch isMover := r.MayMove && mayAsk; {
-	case m.stage == stageReleased && isMover:
-		return m, nil
-	case m.stage == stageReleased, m.stage == stageFinished:
-		return nil, nil
-	case m.stage == stageHeld && (!isMover || r.LeavesDocker):
-		return nil, exit.Errorf(exit.Failed, "%s", cmdline.BeingHeld(name, true))
-	case m.stage == stageHeld:
-	case r.LeavesDocker || !state.createsData(r.Workloads):
-		return nil, m.refuseFlag("Colloid already runs " + name + ", which has not come from Docker")
-	case !mayAsk:
-		m.warnOfDocker(isSystem)
-		return nil, m.refuseFlag("only an admin can move a project from Docker")
-	}
-
-	m.docker, err = connect(ctx, s.App)
-	if err != nil {
-		return nil, m.explainSilence(err, isSystem)
-	}
-	if err := m.look(ctx); err != nil {
+	m := set.newMove(r)
+	m.host, set.members = host, []*Move{m}
+	state, isMove, err := m.decide(ctx, s, isSystem)
+	if !isMove {
 		return nil, err
 	}
 
-	switch {
-	case m.stage == stageUnmoved && !m.isInDocker(state) && !m.hasRunInDocker(ctx, state):
-		return nil, m.refuseFlag("Docker has no project " + name + "\n  To start a new project, leave out --from-docker.")
-	case !r.MayMove:
-		return nil, exit.Rejected("Docker has the project " + name + " on this host\n" +
-			"  To move that project with its data, run `colloid up`. To start without that data, run `colloid up --start-empty`.")
+	if !r.DryRun {
+		err = set.journals.lock(ctx)
 	}
-
-	m.declareAnonymousVolumes()
-	if err := m.check(ctx, state); err != nil {
-		return nil, m.withUnfinished(err)
+	if err == nil && !set.IsReleased() {
+		err = set.withUnfinished(set.check(ctx, s, state))
 	}
-	return m, m.findImages(ctx, s)
+	if err != nil {
+		set.Close()
+		return nil, err
+	}
+	return set, nil
 }
 
-// IsReleased reports whether an earlier command has released the project. The caller then calls Resume, deploys as usual, waits
-// until the project is ready, and calls Finish.
-func (m *Move) IsReleased() bool { return m.stage == stageReleased }
+// confirmed returns the projects that --from-docker names.
+func (r Request) confirmed() []string {
+	return strings.FieldsFunc(r.Confirmed, func(r rune) bool { return r == ',' })
+}
+
+// findStage sets the project's stage, and returns what the cluster has of the project.
+func (m *Move) findStage(s *client.Session) (projectState, error) {
+	own, err := m.readState(s)
+	if err != nil {
+		return own, err
+	}
+
+	whole, err := own.of(m.set.journals.projectsOf(m.Project.Spelling, own)...)
+	if err != nil {
+		return own, err
+	}
+
+	list, err := movedlist.Read(m.app.Variable)
+	if err != nil {
+		return own, exit.Errorf(exit.Failed, "%w", err)
+	}
+
+	m.stage = stageOf(own, whole, m.journal, list.Project(m.Project.Spelling) != nil)
+	return own, nil
+}
+
+// decide reports whether the command has to make or to finish a move. It asks Docker only if it must.
+func (m *Move) decide(ctx context.Context, s *client.Session, isSystem bool) (state projectState, isMove bool, err error) {
+	state, err = m.findStage(s)
+	if err != nil {
+		return state, false, err
+	}
+
+	name, set := m.Project.Spelling, m.set
+	set.stage = m.stage
+	mayAsk := !m.OnlyWarns && state.operator.Role != trust.RoleDeploy
+
+	switch isMover := m.MayMove && mayAsk; {
+	case isMover && (m.stage == stageReleased || (m.stage == stageFinished && len(set.unfinished()) > 0)):
+		set.stage = stageReleased
+		return state, true, nil
+	case m.stage == stageReleased, m.stage == stageFinished:
+		return state, false, nil
+	case m.stage == stageHeld && (!isMover || m.LeavesDocker):
+		return state, false, exit.Errorf(exit.Failed, "%s", cmdline.BeingHeld(name, true))
+	case m.stage == stageHeld:
+	case m.LeavesDocker || !state.createsData(m.Workloads):
+		return state, false, m.refuseFlag("Colloid already runs " + name + ", which has not come from Docker")
+	case !mayAsk:
+		m.warnOfDocker(isSystem)
+		return state, false, m.refuseFlag("only an admin can move a project from Docker")
+	}
+
+	isMove, err = m.askDocker(ctx, state, isSystem)
+	return state, isMove, err
+}
+
+// askDocker reports whether Docker has the project.
+func (m *Move) askDocker(ctx context.Context, state projectState, isSystem bool) (isMove bool, err error) {
+	m.docker, err = connect(ctx, m.app)
+	if err != nil {
+		return false, m.explainSilence(err, isSystem)
+	}
+
+	m.set.docker = m.docker
+	if err := m.look(ctx); err != nil {
+		return false, err
+	}
+
+	switch name := m.Project.Spelling; {
+	case m.stage == stageUnmoved && !m.isInDocker(state) && !m.hasRunInDocker(ctx, state):
+		return false, m.refuseFlag("Docker has no project " + name + "\n  To start a new project, leave out --from-docker.")
+	case !m.MayMove:
+		return false, exit.Rejected("Docker has the project " + name + " on this host\n" +
+			"  To move that project with its data, run `colloid up`. To start without that data, run `colloid up --start-empty`.")
+	}
+	return true, nil
+}
 
 // refuseFlag returns nil, unless the operator has asked for a move that cannot take place.
-func (m *Move) refuseFlag(reason string) error {
-	if m.Confirmed == "" {
+func (r Request) refuseFlag(reason string) error {
+	if r.Confirmed == "" {
 		return nil
 	}
 	return exit.Rejected("--from-docker: " + reason)
-}
-
-// withUnfinished reminds the operator that the site may be down, because an earlier attempt has been interrupted.
-func (m *Move) withUnfinished(err error) error {
-	if err == nil || m.stage != stageHeld {
-		return err
-	}
-
-	name := m.Project.Spelling
-	return exit.WithLine(err, "the move of "+name+" is unfinished, and Docker's containers may be stopped\n"+
-		"  To return to Docker, run `"+cmdline.Format("colloid moved abandon %s", name)+"`.")
 }
 
 func (m *Move) warnOfDocker(isSystem bool) {
@@ -191,21 +236,7 @@ func (m *Move) look(ctx context.Context) error {
 	if err != nil {
 		return exit.Wrap("ask Docker for "+m.Project.Spelling, err)
 	}
-
-	list, err := movedlist.Read(m.app.Variable)
-	if err != nil {
-		return exit.Errorf(exit.Failed, "%w", err)
-	}
-
-	isThis := func(p movedlist.Project) bool { return p.Name == m.Project.Spelling }
-	m.survey = &survey{project: m.Project, workloads: m.Workloads, docker: all, listed: slices.DeleteFunc(list, isThis), force: m.Force}
-	m.survey.hasFiles = func(path string) (bool, error) {
-		first, err := m.app.AsRoot().Output(ctx, "find", path, "!", "-type", "d", "-print", "-quit")
-		return len(first) > 0, err
-	}
-
-	m.survey.divide()
-	return nil
+	return m.see(ctx, all)
 }
 
 // isInDocker reports whether the request would start something new beside Docker's project. If Colloid has the project already,
@@ -249,130 +280,58 @@ func (m *Move) hasRunInDocker(ctx context.Context, state projectState) bool {
 	return false
 }
 
-// check gathers the refusals that need no plan.
-func (m *Move) check(ctx context.Context, state projectState) error {
-	info, err := m.docker.Info(ctx)
+// check gathers the members, and the refusals that need no plan. state is that of the first member.
+func (set *Set) check(ctx context.Context, s *client.Session, state projectState) error {
+	// All further findings would be about the wrong project, or about an update of what the cluster has.
+	first := set.first()
+	first.declareAnonymousVolumes()
+	if obstacles := first.obstacles(state); len(obstacles) > 0 {
+		return set.refusal(refusalsOf(obstacles...))
+	}
+
+	info, err := set.docker.Info(ctx)
 	if err != nil {
 		return exit.Wrap("ask Docker for its settings", err)
 	}
+	if err := set.gather(ctx, s); err != nil {
+		return err
+	}
 
+	return set.each(ctx, func(m *Move, ctx context.Context) error {
+		if err := m.check(ctx, info); err != nil {
+			return err
+		}
+		return m.findImages(ctx, s)
+	})
+}
+
+// obstacles returns the reasons why no plan can be made for the project.
+func (m *Move) obstacles(state projectState) (messages []string) {
+	elsewhere := survey{project: m.Project, own: m.survey.own}
+	elsewhere.checkDirectory()
+	for _, r := range elsewhere.refusals {
+		messages = append(messages, r.Message)
+	}
+
+	if len(messages) > 0 {
+		return messages
+	}
+	return state.obstacles(m.Project.Spelling, m.Workloads)
+}
+
+// check adds the refusals that Docker alone shows to the survey.
+func (m *Move) check(ctx context.Context, info engine.Info) error {
 	m.hasContainerdStore = info.HasContainerdStore()
 	if err := m.survey.check(); err != nil {
 		return exit.Wrap("look at Docker's data", err)
 	}
-
-	// All further findings would be about the wrong project.
-	if m.survey.isElsewhere {
-		return m.refusal(m.survey.refusals)
-	}
-
 	if err := m.checkContainers(ctx); err != nil {
 		return exit.Wrap("look at Docker's containers", err)
 	}
+
 	if info.RemapsUsers() && len(m.survey.sources) > 0 {
 		m.survey.refuse("Docker runs rootless or with userns-remap, so the files would arrive with the wrong owners\n" +
 			"  Deploy with --await-import. Then archive each volume with tar inside a container, and pass that to `colloid volumes import`.")
 	}
-
-	// A plan would describe an update of what the cluster has.
-	if obstacles := state.obstacles(m.Project.Spelling, m.Workloads); len(obstacles) > 0 {
-		return m.refusal(append(m.standing(m.survey.refusals), refusalsOf(obstacles...)...))
-	}
 	return nil
-}
-
-// projectState is what the cluster has of a project.
-type projectState struct {
-	registers *client.Registers
-	specs     map[string]*workload.Spec // by key
-	status    *api.Status
-	operator  trust.Operator
-}
-
-func (m *Move) readState(s *client.Session) (projectState, error) {
-	return readState(s, m.Project.Name, plan.Goal{Workloads: m.Workloads}.Keys()...)
-}
-
-// readState also reads some keys that need not exist, so that they can be written.
-func readState(s *client.Session, project string, keys ...string) (state projectState, err error) {
-	state.registers, err = s.ReadAll(keys...)
-	if err != nil {
-		return state, err
-	}
-
-	state.operator = state.registers.Operator()
-	state.specs = map[string]*workload.Spec{}
-	for _, stored := range state.registers.All() {
-		values := client.SpecsIn(stored)
-		if len(values) == 0 || values[0].Project != project {
-			continue
-		}
-
-		// Of concurrent values, a released one outranks the holds that it has ended.
-		spec := cmp.Or(workload.HeldBy(values), values[max(slices.IndexFunc(values, isRunnable), 0)])
-		state.specs[stored.Key] = spec
-
-		// A hold says that its volumes may be deleted, so no host may make one up.
-		if err := stored.CheckSigned(); err != nil && spec.IsBeingMoved() {
-			return state, err
-		}
-	}
-
-	state.status, err = s.Status()
-	return state, err
-}
-
-func (p projectState) any(matches func(*workload.Spec) bool) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(p.specs)), matches)
-}
-
-func (p projectState) mounts(volume string) bool {
-	return p.any(func(spec *workload.Spec) bool {
-		return slices.ContainsFunc(spec.Volumes, func(v workload.Volume) bool { return v.Name == volume })
-	})
-}
-
-// createsData reports whether some workloads begin the project, or mount a volume that it has not had.
-func (p projectState) createsData(workloads []plan.Desired) bool {
-	return len(p.specs) == 0 || slices.ContainsFunc(workloads, func(d plan.Desired) bool {
-		return slices.ContainsFunc(d.Spec.Volumes, func(v workload.Volume) bool { return !p.mounts(v.Name) })
-	})
-}
-
-// groups returns the volume groups of the workloads that a move holds.
-func (p projectState) groups() (names []string) {
-	for _, key := range slices.Sorted(maps.Keys(p.specs)) {
-		if spec := p.specs[key]; spec.IsBeingMoved() && len(spec.Volumes) > 0 {
-			names = with(names, spec.VolumeGroup(key, 0))
-		}
-	}
-	return names
-}
-
-// obstacles refuses to move into anything that the cluster has, unless an earlier attempt has created it. A move empties its groups.
-func (p projectState) obstacles(name string, workloads []plan.Desired) (refusals []string) {
-	if p.any(func(spec *workload.Spec) bool { return !spec.IsBeingMoved() }) {
-		return []string{"both Docker and Colloid have the project " + name + "\n" +
-			"  To keep Colloid's project, and start its new volumes without Docker's data, add --start-empty.\n" +
-			"  To move Docker's project, first delete Colloid's with `" + cmdline.Format("colloid delete -p %s --volumes", name) + "`."}
-	}
-
-	all := p.registers.Specs()
-	for _, d := range workloads {
-		group := d.Spec.VolumeGroup(d.Key, 0)
-		if len(d.Spec.Volumes) == 0 {
-			continue
-		}
-
-		isForeignUser := func(key string) bool { return p.specs[key] == nil && all[key].IsVolumeGroup(key, group) }
-		switch {
-		case slices.ContainsFunc(slices.Collect(maps.Keys(all)), isForeignUser):
-			refusals = with(refusals, "Colloid already has the volume "+group+", in another project\n  Give the volume another name.")
-		case plan.FindVolume(p.status, group) != nil && !slices.Contains(p.groups(), group):
-			refusals = with(refusals, "Colloid already has the volume "+group+"\n"+
-				"  To run the project on that volume, and leave Docker alone, add --start-empty.\n"+
-				"  To move Docker's data instead, first delete the volume with `"+cmdline.Format("colloid volumes rm %s", group)+"`.")
-		}
-	}
-	return refusals
 }

@@ -1,59 +1,100 @@
 package move
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
-	"strings"
-	"time"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/docker/engine"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
-// placeholderImage has no files, so none of its containers can start. Any image of the project would pass on its labels and volumes.
-const placeholderImage = "colloid-placeholder"
-
-// keptInfix is in the name of a container that a move has kept, between its former name and the time.
-const keptInfix = "-before-colloid-"
+// unfinished returns the journals of the other projects whose moves the command finishes: those of its own project's set, and those
+// that --from-docker names.
+func (set *Set) unfinished() (others []*journal) {
+	first := set.first()
+	for _, name := range slices.Sorted(maps.Keys(set.journals.entries)) {
+		j := set.journals.entries[name]
+		isInSet := first.stage == stageReleased && first.journal != nil && j.ID == first.journal.ID
+		if j != first.journal && j.Released && (isInSet || slices.Contains(first.confirmed(), name)) {
+			others = append(others, j)
+		}
+	}
+	return others
+}
 
 // Resume completes the release that an earlier command has begun. It copies nothing.
-func (m *Move) Resume(ctx context.Context, s *client.Session) error {
-	m.app.Talk("finishing the move of %s from Docker", m.Project.Spelling)
-	if err := m.release(s); err != nil {
+func (set *Set) Resume(ctx context.Context, s *client.Session) error {
+	surviveSession()
+	first := set.first()
+	state, err := first.readState(s)
+	if err != nil {
 		return err
 	}
 
-	m.completeRelease(ctx, s)
+	set.app.Talk("finishing the move of %s from Docker", first.Project.Spelling)
+	if err := set.release(s, set.journals.projectsOf(first.Project.Spelling, state)); err != nil {
+		return err
+	}
+
+	for _, j := range set.unfinished() {
+		if err := set.reopen(s, j); err != nil {
+			set.failures = append(set.failures, exit.WithLine(exit.Wrap(j.Project, err), "the move of "+j.Project+" is unfinished\n"+
+				"  To finish it, repeat the command in "+j.Directory+"."))
+		}
+	}
+
+	set.completeRelease(ctx, s)
 	return nil
 }
 
-// completeRelease turns the edge on, and gives out the keys. The project runs in any case, so a failure becomes a remark.
-func (m *Move) completeRelease(ctx context.Context, s *client.Session) {
-	state, err := m.readState(s)
+// reopen makes a project a member, unless the operator has taken it back to Docker since its release.
+func (set *Set) reopen(s *client.Session, j *journal) error {
+	state, err := readState(s, []string{compose.NativeName(j.Project)})
+	if err != nil || !state.isReleased(j) {
+		return err
+	}
+
+	m, err := set.open(j.Project, *cmp.Or(j.Origin, new(origin)))
+	if err == nil {
+		set.members = append(set.members, m)
+	}
+	return err
+}
+
+// completeRelease turns the edge on, and gives out the keys. The projects run in any case, so a failure becomes a remark.
+func (set *Set) completeRelease(ctx context.Context, s *client.Session) {
+	state, err := set.readState(s)
 	if err != nil {
 		return // the wait fails too, and the next command comes here again
 	}
 
-	if m.journal != nil && m.journal.NeedsEdge && !hasEdge(state.status) {
+	first := set.first()
+	needsEdge := slices.ContainsFunc(set.entries(), func(j *journal) bool { return j != nil && j.NeedsEdge })
+	if needsEdge && !hasEdge(state.status) {
 		command := append([]string{"cluster", "policy", "add", "edged"}, edgePolicy...)
-		if err := m.app.Run(ctx, append(command, "--yes")...); err != nil {
-			m.remark("warning: nothing serves the project's routes, because the edge did not start: %v\n  Run `%s`.", err,
+		if err := set.app.Run(ctx, append(command, "--yes")...); err != nil {
+			first.remark("warning: nothing serves the routes, because the edge did not start: %v\n  Run `%s`.", err,
 				cmdline.Format("colloid cluster policy add edged %s", edgePolicy))
 		}
 	}
 
-	if err := hostsetup.GrantKeys(ctx, m.app, slices.Collect(maps.Values(state.specs))); err != nil {
-		m.remark("warning: %v", err)
+	for _, m := range set.members {
+		own, _ := state.of(m.Project.Name) // the whole has been read
+		if err := hostsetup.GrantKeys(ctx, set.app, slices.Collect(maps.Values(own.specs))); err != nil {
+			first.remark("warning: %v", err)
+		}
 	}
 }
 
@@ -63,41 +104,156 @@ func (m *Move) remark(format string, arguments ...any) {
 	m.remarks = append(m.remarks, fmt.Sprintf(format, arguments...))
 }
 
-// Finish ends a move after its release. outcome is the result of waiting for the project, and becomes a part of the result.
-// Docker's containers are removed only if the project works.
-func (m *Move) Finish(ctx context.Context, outcome error) error {
+// awaitAll records the releases of some members, and returns the outcome of waiting for each.
+func (set *Set) awaitAll(ctx context.Context, s *client.Session, members []*Move, flags deploy.Flags) map[*Move]error {
+	outcomes, deployments := map[*Move]error{}, map[*Move]*deploy.Deployment{}
+	for _, m := range members {
+		deployments[m], outcomes[m] = m.record(s, flags)
+	}
+
+	for _, m := range members {
+		if outcomes[m] != nil {
+			continue
+		}
+
+		routes := set.app.Result.Routes
+		outcomes[m] = deployments[m].Finish(ctx, s, deploy.WaitFlags{Enabled: true, Timeout: flags.Wait.Timeout})
+		set.app.Result.Routes = slices.Concat(routes, set.app.Result.Routes)
+	}
+	return outcomes
+}
+
+// record records the project's release, unless an earlier command has done so.
+func (m *Move) record(s *client.Session, flags deploy.Flags) (*deploy.Deployment, error) {
+	state, err := m.readState(s)
+	if err != nil {
+		return nil, err
+	}
+
+	d := &deploy.Deployment{Flags: flags, File: m.File, Summary: "move from Docker", Status: state.status}
+	history := &deploy.History{Project: m.Project.Name}
+	if m.set.IsReleased() {
+		for _, key := range slices.Sorted(maps.Keys(state.specs)) {
+			d.Steps = append(d.Steps, &plan.Step{Desired: plan.Desired{Key: key, Spec: state.specs[key]}, Result: plan.Unchanged})
+		}
+
+		history, err = deploy.ReadHistory(s, state.status, m.Project.Name)
+		if err != nil {
+			return nil, err
+		}
+	} else {
+		d.Steps = m.proposal.change.Steps
+		m.Deployed()
+	}
+
+	for _, st := range d.Steps {
+		st.Spec = st.Spec.Released()
+		st.Encoded, _ = workload.Encode(st.Spec) // it has been written
+
+		result := plan.Created
+		if m.set.IsReleased() {
+			result = plan.Unchanged
+		}
+		m.app.Data("%s %s", st.Name(), result)
+		m.app.Result.Add(client.KindWorkload, st.Name(), string(result))
+	}
+
+	d.Histories = map[string]*deploy.History{m.Project.Name: history}
+	return d, d.Record(s)
+}
+
+// Finish ends a move that Resume has continued. outcome is the result of deploying the command's own project, and of waiting for it.
+// The other members stay as the move has written them.
+func (set *Set) Finish(ctx context.Context, flags deploy.Flags, outcome error) error {
+	var outcomes map[*Move]error
+	err := set.app.With(func(s *client.Session) error {
+		outcomes = set.awaitAll(ctx, s, set.members[1:], flags)
+		return nil
+	})
+	if err != nil {
+		return cmp.Or(outcome, err)
+	}
+
+	outcomes[set.first()] = outcome
+	return set.finishAll(ctx, outcomes)
+}
+
+// finishAll takes the last steps for each member, given the outcomes of waiting for them. One that fails does not stop the others.
+func (set *Set) finishAll(ctx context.Context, outcomes map[*Move]error) error {
 	defer func() {
-		for _, remark := range m.remarks {
-			m.app.Talk("%s", remark)
+		for _, m := range set.members {
+			for _, remark := range m.remarks {
+				set.app.TalkOnce("%s", remark)
+			}
 		}
 	}()
 
-	name := m.Project.Spelling
-	failure, _ := errors.AsType[*exit.Error](outcome)
-	lacksOnlyDNS := failure != nil && failure.Code == exit.NeedsDNS
-	if ctx.Err() != nil {
-		return exit.Errorf(exit.Interrupted, "interrupted; Colloid runs %s now\n  To finish the move, repeat the command.", name)
+	// The command's own project comes last, so that repeating the command finds the set for as long as anything is left.
+	var notes []error
+	for _, m := range slices.Backward(set.members) {
+		if ctx.Err() != nil {
+			return exit.Errorf(exit.Interrupted, "interrupted; Colloid runs %s now\n  To finish the move, repeat the command.", set)
+		}
+
+		outcome := outcomes[m]
+		failure, _ := errors.AsType[*exit.Error](outcome)
+		if lacksOnlyDNS := failure != nil && failure.Code == exit.NeedsDNS; lacksOnlyDNS {
+			notes, outcome = append(notes, outcome), nil
+		}
+		if err := m.finish(ctx, outcome); err != nil {
+			set.failures = append(set.failures, err)
+		}
 	}
-	if outcome != nil && !lacksOnlyDNS {
+	return joinFailures(slices.Concat(set.failures, notes))
+}
+
+// joinFailures returns an error with the messages of all, and the exit status of the first. It is nil if there are none.
+func joinFailures(all []error) error {
+	if len(all) == 0 {
+		return nil
+	}
+
+	joined := all[0]
+	for _, err := range all[1:] {
+		joined = exit.WithLine(joined, err.Error())
+	}
+	return joined
+}
+
+// finish ends the project's move. outcome is the result of waiting for it: Docker's containers are removed only if the project works.
+func (m *Move) finish(ctx context.Context, outcome error) error {
+	if outcome != nil {
 		return exit.WithLine(outcome, m.wayBack())
 	}
 
+	name := m.Project.Spelling
 	if m.journal != nil {
+		unfinished := "Colloid runs " + name + "\n  To finish the move, repeat the command" + m.where() + "."
 		if err := m.replaceContainers(ctx); err != nil {
-			return exit.WithLine(exit.Wrap("remove Docker's containers", err), "Colloid runs "+name+"\n  To finish the move, repeat the command.")
+			return exit.WithLine(exit.Wrap("remove Docker's containers", err), unfinished)
 		}
 
 		m.attachDirectories(ctx)
-		m.journal.forget(m.app)
+		if err := m.set.journals.forget(m.journal); err != nil {
+			return exit.WithLine(err, unfinished)
+		}
 	}
 
 	m.app.Talk("%s has moved from Docker", name)
-	m.app.Talk("Docker keeps the old data. `docker system prune` removes the placeholders, and with --all or --volumes it can also\n" +
+	m.remark("Docker keeps the old data. `docker system prune` removes the placeholders, and with --all or --volumes it can also\n" +
 		"delete the saved images or that data. The guide \"Move a project from Docker\" has the way back.")
 	if !movedlist.PlanLinks(m.app.Variable).AreInstalled() {
 		m.remark("warning: %s", movedlist.WithoutLinks)
 	}
-	return outcome
+	return nil
+}
+
+// where returns the words that send the operator to the project's directory, or "" for the command's own project.
+func (m *Move) where() string {
+	if m == m.set.first() {
+		return ""
+	}
+	return " in " + m.Project.Model().WorkingDir
 }
 
 // wayBack describes the choices after a release that has not become ready.
@@ -105,8 +261,8 @@ func (m *Move) wayBack() string {
 	name := m.Project.Spelling
 	docker, _ := connect(context.Background(), m.app) // only the program matters
 	return name + " has moved, but is not ready; Docker's containers are stopped, and have the data from before the move\n" +
-		"  To go on with Colloid, remove the cause and repeat the command. Nothing is copied again.\n" +
-		"  To return to Docker's data, which lacks any later writes, run these commands:\n" +
+		"  To go on with Colloid, remove the cause and repeat the command" + m.where() + ". Nothing is copied again.\n" +
+		"  To return to Docker's data, which lacks any later writes, run these commands" + m.where() + ":\n" +
 		"    " + cmdline.Format("colloid delete -p %s", name) + "\n" + m.edgeOff() +
 		"    " + cmdline.Format("colloid moved rm %s", name) + "\n" +
 		"    " + docker.Advice("compose", "up", "-d", "--force-recreate")
@@ -118,110 +274,4 @@ func (m *Move) edgeOff() string {
 		return ""
 	}
 	return "    colloid cluster policy rm edged listen\n"
-}
-
-// replaceContainers saves the files of Docker's containers, and gives their names to placeholders. It can be repeated.
-func (m *Move) replaceContainers(ctx context.Context) (err error) {
-	m.docker, err = connect(ctx, m.app)
-	if err != nil {
-		return err
-	}
-	if err := m.look(ctx); err != nil {
-		return err
-	}
-
-	m.survey.checkDirectory()
-	if len(m.survey.refusals) > 0 {
-		return errors.New(m.survey.refusals[0].Message)
-	}
-
-	// A container that has run since the stop has split the data, which only the operator can judge.
-	for _, c := range m.survey.own {
-		if c.State.Running {
-			return fmt.Errorf("%s runs again under Docker, on the old data\n  Stop it with `%s`.", c.Name, m.docker.Advice("stop", c.Name))
-		}
-		if m.checkStopped([]engine.Container{c}) != nil {
-			m.remark("warning: %s has run under Docker since the move, and its writes are only in Docker's copy of the data", c.Name)
-		}
-	}
-
-	tag := time.Now().UTC().Format("20060102-150405")
-	for i := range m.survey.own {
-		if err := m.saveFiles(ctx, &m.survey.own[i], tag); err != nil {
-			return err
-		}
-	}
-
-	if err := m.providePlaceholderImage(ctx); err != nil {
-		return err
-	}
-	if err := m.docker.Sync(ctx); err != nil {
-		return err
-	}
-
-	// Each name is free only for a moment, and Compose would first have to create all of them.
-	for _, name := range m.journal.Placeholders {
-		if err := m.takeName(ctx, name); err != nil {
-			return err
-		}
-	}
-	return m.docker.Sync(ctx)
-}
-
-// saveFiles saves a container's files outside volumes in an image. Docker cannot do that once it has dropped the container's own
-// image, or if its disk is full. The container then stays, under a name that no placeholder takes.
-func (m *Move) saveFiles(ctx context.Context, c *engine.Container, tag string) error {
-	if strings.Contains(c.Name, keptInfix) { // by an earlier attempt
-		return nil
-	}
-
-	image := "colloid-saved/" + imageNameOf(c.Name) + ":" + tag
-	_, failure := m.docker.Run(ctx, "commit", c.ID, image)
-	if failure == nil {
-		m.app.Talk("%s: its files outside volumes are saved in Docker's image %s", c.Name, image)
-		return nil
-	}
-
-	kept := c.Name + keptInfix + tag
-	if _, err := m.docker.Run(ctx, "rename", c.ID, kept); err != nil {
-		return errors.Join(failure, err)
-	}
-
-	m.remark("warning: Docker keeps the stopped container %s as %s, because its files outside volumes could not be saved: %v\n"+
-		"  Do not start that container, which has the old data. Copy any files that you need, and then run `%s`.",
-		c.Name, kept, failure, m.docker.Advice("rm", kept))
-	c.Name = kept
-	return nil
-}
-
-func (m *Move) providePlaceholderImage(ctx context.Context) error {
-	if existing, err := m.docker.Image(ctx, placeholderImage); existing != nil || err != nil {
-		return err
-	}
-
-	emptyArchive := bytes.NewReader(make([]byte, 1024))
-	return m.docker.Pipe(ctx, emptyArchive, io.Discard, "import", "-", placeholderImage)
-}
-
-// takeName creates a placeholder, in place of the project's container with that name. Any other container keeps its name.
-func (m *Move) takeName(ctx context.Context, name string) error {
-	hasName := func(c engine.Container) bool { return c.Name == name }
-	own := slices.Concat(m.survey.own, m.survey.damaged) // a power cut may have interrupted a removal
-	if at := slices.IndexFunc(own, hasName); at >= 0 {
-		if _, err := m.docker.Run(ctx, "rm", own[at].ID); err != nil {
-			return err
-		}
-	} else if slices.ContainsFunc(m.survey.docker.Containers, hasName) {
-		return nil
-	}
-
-	_, err := m.docker.Run(ctx, "create", "--name="+name, "--network=none", "--label="+engine.LabelPlaceholder+"="+m.Project.Spelling,
-		placeholderImage, "/this-project-has-moved-to-colloid")
-	return err
-}
-
-// imageNameOf turns the name of a container into a part of an image's name, which allows fewer characters.
-func imageNameOf(name string) string {
-	isSeparator := func(r rune) bool { return r == '-' || r == '_' || r == '.' }
-	return strings.Join(strings.FieldsFunc(strings.ToLower(name), isSeparator), "-")
 }

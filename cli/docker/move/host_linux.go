@@ -1,28 +1,10 @@
 package move
 
 import (
-	"errors"
 	"net/netip"
-	"os"
 
 	"github.com/prometheus/procfs"
-	"golang.org/x/sys/unix"
 )
-
-// lock keeps all other commands on this host from moving the project in a directory. If the directory cannot be locked at all, the
-// holds in the specs still let only one command release the project.
-func lock(directory string) (unlock func(), err error) {
-	file, err := os.Open(directory)
-	if err != nil {
-		return func() {}, nil
-	}
-
-	if errors.Is(unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) {
-		file.Close()
-		return nil, errBusy
-	}
-	return func() { file.Close() }, nil
-}
 
 // readSockets leaves out what it cannot read, because the host may lack IPv6.
 func readSockets() (h sockets) {

@@ -4,26 +4,29 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"reflect"
 	"slices"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/movejournal"
 )
 
-// journal has what neither Docker nor the cluster could tell after an interruption. It exists from before the first write of a
-// move until its last step, and is saved before each change that it describes.
+// journal has what neither Docker nor the cluster could tell about a project after an interruption. It exists from before the first
+// write of a move until the project's last step, and is saved before each change that it describes.
 type journal struct {
-	Project   string   `json:"project"` // as Compose writes it
-	Directory string   `json:"directory"`
-	ID        uint64   `json:"id"`     // see plan.Move
-	Groups    []string `json:"groups"` // the volumes that the attempts have created
+	movejournal.Entry
+	ID     uint64   `json:"id"`               // see plan.Move; the members of a set share it
+	Origin *origin  `json:"origin,omitempty"` // nil if an earlier version has begun the move
+	Groups []string `json:"groups"`           // the volumes that the attempts have created
+
 	// Containers has the project's containers as they were before the move stopped them. It is empty while Docker serves.
 	Containers []stoppedContainer `json:"containers,omitempty"`
+	// Neighbours is like Containers for those that stop with the set. One member has them all.
+	Neighbours []stoppedContainer `json:"neighbours,omitempty"`
 
-	// Released is set from just before the release. The next attempt clears it if it finds all workloads held.
-	Released     bool     `json:"released,omitempty"`
 	NeedsEdge    bool     `json:"needs_edge,omitempty"`
 	Placeholders []string `json:"placeholders,omitempty"`
 }
@@ -38,34 +41,118 @@ type stoppedContainer struct {
 	StartedAt string               `json:"started_at,omitempty"` // its last start, once the move has seen it stopped
 }
 
-// loadJournal returns nil if there is none.
-func loadJournal(a *client.App, project string) *journal {
-	return client.MoveJournal[journal](a, project).Load()
+// hostJournal has the journals of all projects on this host whose move is unfinished.
+type hostJournal struct {
+	app     *client.App
+	entries map[string]*journal // by the project's name, as Compose writes it
+	keeper  *hostsetup.Keeper   // nil without the host's lock
 }
 
-func (j *journal) save(a *client.App) error {
-	return exit.Wrap("record the progress of the move", client.MoveJournal[journal](a, j.Project).Save(j))
+func readJournal(a *client.App) (*hostJournal, error) {
+	h := &hostJournal{app: a, entries: map[string]*journal{}}
+	err := hostsetup.ReadJournal(a, &h.entries)
+	maps.DeleteFunc(h.entries, func(name string, j *journal) bool { return j == nil || j.Project != name })
+	return h, err
 }
 
-func (j *journal) forget(a *client.App) { client.MoveJournal[journal](a, j.Project).Forget() }
+// entry returns a project's journal, or nil. Earlier versions have kept it among the records of the account that began the move.
+func (h *hostJournal) entry(project string) *journal {
+	if h.entries[project] == nil {
+		if earlier := client.MoveJournal[journal](h.app, project).Load(); earlier != nil {
+			h.entries[project] = earlier
+		}
+	}
+	return h.entries[project]
+}
+
+// setOf returns the journals of the projects that move together with one, including its own.
+func (h *hostJournal) setOf(j *journal) (all []*journal) {
+	for _, name := range slices.Sorted(maps.Keys(h.entries)) {
+		if h.entries[name].ID == j.ID {
+			all = append(all, h.entries[name])
+		}
+	}
+	return all
+}
+
+// ErrOvertaken means that another move has run while this command has waited for the host's lock. All that the command has read
+// of the cluster and of Docker may be out of date, so it must begin again.
+var ErrOvertaken = errors.New("another command has moved projects meanwhile")
+
+// lock waits for all other moves on this host. The caller must call unlock, also after an error.
+func (h *hostJournal) lock(ctx context.Context) error {
+	keeper, hasWaited, err := hostsetup.LockMoves(ctx, h.app)
+	if err != nil {
+		return exit.Wrap("lock the journal of moves", err)
+	}
+
+	h.keeper = keeper
+	present, err := readJournal(h.app)
+	if err != nil {
+		return err
+	}
+
+	for name := range h.entries {
+		present.entry(name)
+	}
+	if hasWaited || !reflect.DeepEqual(present.entries, h.entries) {
+		return ErrOvertaken
+	}
+	return nil
+}
+
+func (h *hostJournal) unlock() {
+	if h.keeper != nil {
+		h.keeper.Close()
+		h.keeper = nil
+	}
+}
+
+// save needs the lock.
+func (h *hostJournal) save() error {
+	if err := h.keeper.Write(h.entries); err != nil {
+		return exit.Wrap("record the progress of the move", err)
+	}
+
+	for name := range h.entries {
+		client.MoveJournal[journal](h.app, name).Forget()
+	}
+	return nil
+}
+
+// forget ends the moves of some projects.
+func (h *hostJournal) forget(ended ...*journal) error {
+	for _, j := range ended {
+		delete(h.entries, j.Project)
+		client.MoveJournal[journal](h.app, j.Project).Forget()
+	}
+	return h.save()
+}
 
 // isReleased accepts a nil journal.
 func (j *journal) isReleased() bool { return j != nil && j.Released }
 
-// noteContainers records the containers that are about to be stopped. What an interrupted attempt has done to them does not count.
-func (j *journal) noteContainers(s *survey) {
-	earlier := j.Containers
-	j.Containers = nil
-	for _, c := range s.own {
-		entry := stoppedContainer{ID: c.ID, Name: c.Name, Depth: s.project.Depth(c.Service()), Ran: c.State.Running, Restart: c.HostConfig.RestartPolicy}
+// noteContainers records containers that are about to be stopped. What an interrupted attempt has done to them does not count.
+func noteContainers(containers []engine.Container, depth func(engine.Container) int, earlier []stoppedContainer) (noted []stoppedContainer) {
+	for _, c := range containers {
+		entry := stoppedContainer{ID: c.ID, Name: c.Name, Depth: depth(c), Ran: c.State.Running, Restart: c.HostConfig.RestartPolicy}
 		if at := slices.IndexFunc(earlier, func(old stoppedContainer) bool { return old.ID == c.ID }); at >= 0 {
 			entry.Ran = entry.Ran || earlier[at].Ran
 			if !entry.Restart.Restarts() {
 				entry.Restart = earlier[at].Restart
 			}
 		}
-		j.Containers = append(j.Containers, entry)
+		noted = append(noted, entry)
 	}
+	return noted
+}
+
+// stoppedBy returns all containers that some journals list.
+func stoppedBy(journals []*journal) (all []stoppedContainer) {
+	for _, j := range journals {
+		all = slices.Concat(all, j.Containers, j.Neighbours)
+	}
+	return all
 }
 
 // layersOf returns the IDs of some containers in groups, of which each depends only on earlier ones.
@@ -80,17 +167,21 @@ func layersOf(containers []stoppedContainer) (layers [][]string) {
 	return layers
 }
 
-// returnToDocker undoes all that a move has done to Docker. The caller must know that no workload has been released. A container
-// that fails to start does not keep the others from starting.
-func (j *journal) returnToDocker(ctx context.Context, a *client.App, docker *engine.Client) error {
-	failures := []error{hostsetup.Remove(ctx, a, j.Project)}
+// returnToDocker undoes all that the move of a set has done to Docker. The caller must know that no workload has been released.
+// A container that fails to start does not keep the others from starting.
+func (h *hostJournal) returnToDocker(ctx context.Context, docker *engine.Client, set []*journal) error {
+	var failures []error
+	for _, j := range set {
+		failures = append(failures, hostsetup.Remove(ctx, h.app, j.Project))
+	}
+
 	present, err := docker.Containers(ctx)
 	if err != nil {
 		return errors.Join(append(failures, err)...)
 	}
 
 	var ran []stoppedContainer
-	for _, c := range j.Containers {
+	for _, c := range stoppedBy(set) {
 		if !slices.ContainsFunc(present, func(p engine.Container) bool { return p.ID == c.ID }) {
 			continue
 		}
@@ -115,10 +206,12 @@ func (j *journal) returnToDocker(ctx context.Context, a *client.App, docker *eng
 		return err
 	}
 
-	// The project runs. A journal that still lists its containers only makes a later attempt start them once more.
-	j.Containers = nil
-	if err := j.save(a); err != nil {
-		a.Talk("warning: %v", err)
+	// The projects run. A journal that still lists their containers only makes a later attempt start them once more.
+	for _, j := range set {
+		j.Containers, j.Neighbours = nil, nil
+	}
+	if err := h.save(); err != nil {
+		h.app.Talk("warning: %v", err)
 	}
 	return nil
 }

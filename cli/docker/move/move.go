@@ -1,21 +1,18 @@
 package move
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"syscall"
-	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
-	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
@@ -27,57 +24,70 @@ import (
 
 var errTakenOver = exit.Errorf(exit.Conflict, "another command has taken over this move\n  Follow it with `colloid status`.")
 
-// Run moves the project. The goal has its services, without sources. d has the command's flags, and gets the release.
-func (m *Move) Run(ctx context.Context, s *client.Session, goal plan.Goal, d *deploy.Deployment) error {
-	unlock, err := lock(m.Project.Model().WorkingDir)
+// Run moves the set.
+func (set *Set) Run(ctx context.Context, s *client.Session, flags deploy.Flags) error {
+	d := &deploy.Deployment{Flags: flags}
+	goal, err := set.makeGoal(ctx, s, d)
 	if err != nil {
-		return err
-	}
-	defer unlock()
-
-	m.followKinds(goal)
-	state, err := m.readState(s)
-	if err != nil {
-		return err
+		return set.withUnfinished(set.WithRefusals(err))
 	}
 
-	m.journal = loadJournal(m.app, m.Project.Spelling)
-	m.attempt = nextAttempt(state)
-	goal.Move = &m.attempt
-	goal.Delete, goal.Orphans = nil, nil // hold deletes what is left of earlier attempts
-	d.Sources = m.attachSources(ctx, s, &goal)
-
-	p, err := m.review(ctx, s, goal, d)
+	p, err := set.review(ctx, s, goal, d)
 	if err != nil || d.DryRun {
-		return m.withUnfinished(err)
+		return set.withUnfinished(err)
 	}
 
-	if err := m.prepareHost(ctx, p); err != nil {
-		return m.withUnfinished(err)
+	surviveSession()
+	if err := set.prepare(ctx, s, goal, &p); err != nil {
+		return set.withUnfinished(err)
 	}
-	if err := m.sendImages(ctx, goal.Workloads); err != nil {
-		return m.withUnfinished(err)
-	}
-
-	// Only the digests of the images differ from the plan that the operator has seen.
-	p.change, err = deploy.Prepare(s, goal)
-	if err != nil {
-		return m.withUnfinished(err)
-	}
-	if err := m.takeOver(ctx, s, p, d); err != nil {
+	if err := set.takeOver(ctx, s, p, d); err != nil {
 		return err
 	}
 
-	m.completeRelease(ctx, s)
-	return m.Finish(ctx, m.await(ctx, s, p.change.Steps, d))
+	set.completeRelease(ctx, s)
+	return set.finishAll(ctx, set.awaitAll(ctx, s, set.members, flags))
 }
 
-// nextAttempt continues the move that holds a project, or begins one.
-func nextAttempt(state projectState) plan.Move {
-	attempt := plan.Move{Run: rand.Uint32()}
-	for _, spec := range state.specs {
-		attempt.ID = max(attempt.ID, spec.RestoreID)
+// surviveSession lets the command and its programs go on when the operator's terminal or pipe has gone.
+func surviveSession() {
+	signal.Ignore(syscall.SIGHUP)
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // programs would inherit an ignored signal, and pipelines need this one
+}
+
+// makeGoal returns one goal for all members, so that the planner sees their ports and routes together. It gives d the sources.
+func (set *Set) makeGoal(ctx context.Context, s *client.Session, d *deploy.Deployment) (plan.Goal, error) {
+	goal := plan.Goal{Move: &set.attempt, Force: set.first().Force}
+	d.Sources = deploy.Sources{}
+	err := set.each(ctx, func(m *Move, ctx context.Context) (err error) {
+		m.goal, err = m.Complete(ctx, s, m)
+		if err != nil {
+			return err
+		}
+
+		own := plan.Goal{Workloads: m.goal}
+		m.followKinds(own)
+		maps.Copy(d.Sources, m.attachSources(ctx, s, &own))
+		goal.Workloads = append(goal.Workloads, own.Workloads...)
+		return nil
+	})
+	if err != nil {
+		return goal, err
 	}
+
+	rest := goal.Workloads
+	for _, m := range set.members {
+		m.goal, rest = rest[:len(m.goal)], rest[len(m.goal):]
+	}
+
+	state, err := set.readState(s)
+	set.attempt = nextAttempt(state)
+	return goal, err
+}
+
+// nextAttempt continues the move that holds some projects, or begins one.
+func nextAttempt(state projectState) plan.Move {
+	attempt := plan.Move{ID: state.moveID(), Run: rand.Uint32()}
 	if attempt.ID == 0 {
 		attempt.ID = deploy.NewRestoreID()
 	}
@@ -85,13 +95,13 @@ func nextAttempt(state projectState) plan.Move {
 }
 
 // review returns the plan once nothing refuses it, and the operator has agreed. It changes nothing.
-func (m *Move) review(ctx context.Context, s *client.Session, goal plan.Goal, d *deploy.Deployment) (proposal, error) {
-	p, err := m.propose(ctx, s, goal, d)
+func (set *Set) review(ctx context.Context, s *client.Session, goal plan.Goal, d *deploy.Deployment) (setProposal, error) {
+	p, err := set.propose(ctx, s, goal, d)
 	if err != nil {
 		return p, err
 	}
 	for _, line := range p.change.Remarks(d.Verbose) {
-		m.app.Talk("%s", line)
+		set.app.Talk("%s", line)
 	}
 
 	if d.DryRun {
@@ -100,82 +110,110 @@ func (m *Move) review(ctx context.Context, s *client.Session, goal plan.Goal, d 
 		}
 	}
 
-	isOffered := m.Confirmed == "" && (m.app.IsInteractive() || d.DryRun)
-	p.links = (isOffered || m.LinkDocker) && !movedlist.PlanLinks(m.app.Variable).AreInstalled()
-	if err := m.show(ctx, p); err != nil || d.DryRun {
+	for _, m := range set.members {
+		m.proposal.links = m.wantsLinks(d)
+	}
+	if err := set.show(ctx, p); err != nil || d.DryRun {
 		return p, err
 	}
-
-	err = m.confirm(&p)
-	return p, err
+	return p, set.confirm()
 }
 
-// prepareHost makes those of the plan's changes to the host that do not disturb Docker.
-func (m *Move) prepareHost(ctx context.Context, p proposal) error {
+// wantsLinks reports whether the plan links docker to Colloid.
+func (m *Move) wantsLinks(d *deploy.Deployment) bool {
+	isOffered := m.Confirmed == "" && (m.app.IsInteractive() || d.DryRun)
+	return (isOffered || m.LinkDocker) && !movedlist.PlanLinks(m.app.Variable).AreInstalled()
+}
+
+// prepare takes the steps that do not disturb Docker, and then completes the plan.
+func (set *Set) prepare(ctx context.Context, s *client.Session, goal plan.Goal, p *setProposal) error {
 	if len(p.policy) > 0 {
-		if err := m.app.Run(ctx, append([]string{"cluster", "policy", "add", "--yes", "runnerd"}, p.policy...)...); err != nil {
+		if err := set.app.Run(ctx, append([]string{"cluster", "policy", "add", "--yes", "runnerd"}, p.policy...)...); err != nil {
 			return exit.WithLine(exit.Wrap("change host policy", err), "nothing was moved\n"+
 				"  On the machine where you ran init, run `"+cmdline.Format("colloid cluster policy add runnerd %s", p.policy)+"`.")
 		}
 	}
-	if p.links {
-		return hostsetup.Link(ctx, m.app)
+	if set.first().proposal.links {
+		if err := hostsetup.Link(ctx, set.app); err != nil {
+			return err
+		}
 	}
-	return nil
+	if err := set.each(ctx, func(m *Move, ctx context.Context) error { return m.sendImages(ctx, m.goal) }); err != nil {
+		return err
+	}
+
+	// Only the digests of the images differ from the plan that the operator has seen.
+	change, err := deploy.Prepare(s, goal)
+	if err == nil {
+		set.adopt(p, change)
+	}
+	return err
 }
 
-// takeOver holds the project, fills its volumes and releases it. If it fails before the release, Docker runs the project again.
-func (m *Move) takeOver(ctx context.Context, s *client.Session, p proposal, d *deploy.Deployment) error {
-	// The site must not stay down because the operator's terminal or pipe has gone.
-	defer m.app.HandlesInterrupt.Store(m.app.HandlesInterrupt.Swap(true))
-	ctx, stopListening := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGPIPE)
-	defer stopListening()
-	defer deploy.Attend(ctx, m.app, m.Project.Name)()
-
-	if err := m.begin(s, p); err != nil {
-		return m.withUnfinished(err)
-	}
+// takeOver holds the set, fills its volumes and releases it. If it fails before the release, Docker runs all projects again.
+func (set *Set) takeOver(ctx context.Context, s *client.Session, p setProposal, d *deploy.Deployment) error {
+	defer set.app.HandlesInterrupt.Store(set.app.HandlesInterrupt.Swap(true))
+	defer deploy.Attend(ctx, set.app, set.projects()...)()
 
 	steps := p.change.Steps
-	if err := m.copyData(ctx, s, p, d); err != nil {
-		return m.fail(ctx, s, steps, err)
+	if err := set.begin(s, p.change); err != nil {
+		return set.withUnfinished(err)
+	}
+	if err := set.copyData(ctx, s, steps, d); err != nil {
+		return set.fail(ctx, s, steps, err)
 	}
 
 	// From here on, a write may succeed even if it reports an error.
-	if err := m.release(s); err != nil {
-		return exit.WithLine(err, "the data of "+m.Project.Spelling+" is copied, and Docker's containers are stopped\n"+
+	if err := set.release(s, set.projects()); err != nil {
+		return exit.WithLine(err, "the data of "+set.String()+" is copied, and Docker's containers are stopped\n"+
 			"  To finish the move, repeat the command.")
 	}
 	return nil
 }
 
 // begin writes the journal and the hold.
-func (m *Move) begin(s *client.Session, p proposal) error {
-	state, err := m.readState(s)
+func (set *Set) begin(s *client.Session, change *deploy.Change) error {
+	state, err := set.readState(s)
 	if err != nil {
 		return err
 	}
-	if err := m.refusal(refusalsOf(state.obstacles(m.Project.Spelling, m.Workloads)...)); err != nil {
-		return err
+
+	for _, m := range set.members {
+		own, err := state.of(m.Project.Name)
+		if err != nil {
+			return err
+		}
+		if err := set.refusal(refusalsOf(own.obstacles(m.Project.Spelling, m.Workloads)...)); err != nil {
+			return err
+		}
+		m.journal = m.nextJournal(own)
 	}
 
-	j := &journal{Project: m.Project.Spelling, Directory: m.Project.Model().WorkingDir, ID: m.attempt.ID, NeedsEdge: p.needsEdge}
-	if m.journal != nil && (state.isHeld() || !m.journal.Released) {
-		j.Groups, j.Containers = m.journal.Groups, m.journal.Containers
+	if err := set.save(); err != nil {
+		return err
 	}
-	for _, group := range groupsOf(p.change.Steps) {
+	for _, m := range set.members {
+		m.stage = stageHeld
+	}
+
+	if err := change.StoreEnvironments(); err != nil {
+		return err
+	}
+	return set.hold(s, state, change.Steps)
+}
+
+// nextJournal returns the project's journal for a new attempt, with all that an unfinished one has left to undo.
+func (m *Move) nextJournal(state projectState) *journal {
+	j := &journal{ID: m.set.attempt.ID, Origin: m.origin(), NeedsEdge: m.proposal.needsEdge}
+	j.Project, j.Directory = m.Project.Spelling, m.Project.Model().WorkingDir
+	if earlier := m.journal; earlier != nil && (state.isHeld() || !earlier.Released) {
+		j.Groups, j.Containers, j.Neighbours = earlier.Groups, earlier.Containers, earlier.Neighbours
+	}
+
+	for _, group := range groupsOf(m.proposal.change.Steps) {
 		j.Groups = with(j.Groups, group)
 	}
-
-	if err := j.save(m.app); err != nil {
-		return err
-	}
-
-	m.journal, m.stage = j, stageHeld
-	if err := p.change.StoreEnvironments(); err != nil {
-		return err
-	}
-	return m.hold(s, state, p.change.Steps)
+	return j
 }
 
 func groupsOf(steps []*plan.Step) (groups []string) {
@@ -204,10 +242,10 @@ func heldSpecs(attempt plan.Move, steps []*plan.Step) map[string]*workload.Spec 
 	return specs
 }
 
-// hold writes the held workloads, and deletes those of an earlier attempt that the file no longer has. It fails if the
+// hold writes the held workloads, and deletes those of an earlier attempt that the files no longer have. It fails if the
 // workloads have changed since the state was read.
-func (m *Move) hold(s *client.Session, state projectState, steps []*plan.Step) error {
-	wanted, gone := heldSpecs(m.attempt, steps), map[string]*workload.Spec{}
+func (set *Set) hold(s *client.Session, state projectState, steps []*plan.Step) error {
+	wanted, gone := heldSpecs(set.attempt, steps), map[string]*workload.Spec{}
 	for key := range state.specs {
 		if wanted[key] == nil {
 			gone[key] = nil
@@ -220,60 +258,69 @@ func (m *Move) hold(s *client.Session, state projectState, steps []*plan.Step) e
 	return deploy.WriteRestoreStep(s, state.registers, wanted)
 }
 
-// readOwn returns the project's state, unless another command has touched a workload since this one held it.
-func (m *Move) readOwn(s *client.Session) (projectState, error) {
-	state, err := m.readState(s)
+// readOwn returns the set's state, unless another command has touched a workload since this one held it.
+func (set *Set) readOwn(s *client.Session) (projectState, error) {
+	state, err := set.readState(s)
 	if err != nil {
 		return state, err
 	}
 
-	isForeign := func(spec *workload.Spec) bool { return !spec.IsBeingMoved() || spec.Restore.Run != m.attempt.Run }
+	isForeign := func(spec *workload.Spec) bool { return !spec.IsBeingMoved() || spec.Restore.Run != set.attempt.Run }
 	switch {
 	case state.any(isForeign):
 		return state, errTakenOver
-	case len(state.specs) != len(m.Workloads):
-		return state, exit.Errorf(exit.Conflict, "another command has deleted workloads of %s", m.Project.Spelling)
+	case len(state.specs) != len(set.workloads()):
+		return state, exit.Errorf(exit.Conflict, "another command has deleted workloads of %s", set)
 	}
 	return state, nil
 }
 
-// copyData takes the project from its hold to the last moment at which Docker can take it back.
-func (m *Move) copyData(ctx context.Context, s *client.Session, p proposal, d *deploy.Deployment) error {
+// copyData takes the set from its hold to the last moment at which Docker can take it back.
+func (set *Set) copyData(ctx context.Context, s *client.Session, steps []*plan.Step, d *deploy.Deployment) error {
 	isInCharge := func() error {
-		_, err := m.readOwn(s)
+		_, err := set.readOwn(s)
 		return err
 	}
 
 	// Docker may have run since an earlier attempt filled a volume. This also shows that the hosts can open each group.
-	for _, group := range groupsOf(p.change.Steps) {
+	for _, group := range groupsOf(steps) {
 		if err := volumes.Unfill(ctx, s, group, d.Wait.Timeout, isInCharge); err != nil {
 			return err
 		}
 	}
 
-	filler := m.fillerOf(p.change, d)
-	if err := copyEarly(ctx, s, filler); err != nil {
+	var fillers []*volumes.Filler
+	for _, m := range set.members {
+		fillers = append(fillers, m.fillerOf(m.proposal.change, d))
+	}
+	if err := copyEarly(ctx, s, fillers...); err != nil {
 		return err
 	}
 
-	stoppedAt, err := m.stopDocker(ctx)
+	stoppedAt, err := set.stopDocker(ctx)
 	if err != nil {
 		return err
 	}
-	if err := fillAll(ctx, s, filler); err != nil {
+	for _, filler := range fillers {
+		if err := fillAll(ctx, s, filler); err != nil {
+			return err
+		}
+	}
+	if err := set.disableDocker(ctx, stoppedAt); err != nil {
 		return err
 	}
-	if err := m.disableDocker(ctx, stoppedAt); err != nil {
-		return err
-	}
+	return set.completeHold(ctx, s, steps)
+}
 
-	state, err := m.readOwn(s)
+// completeHold gives the held workloads their whole specs, and records that the release follows.
+func (set *Set) completeHold(ctx context.Context, s *client.Session, steps []*plan.Step) error {
+	state, err := set.readOwn(s)
 	if err != nil {
 		return err
 	}
 
 	complete := map[string]*workload.Spec{}
-	for _, st := range p.change.Steps {
+	for _, st := range steps {
 		complete[st.Key] = st.Spec
 	}
 	if err := deploy.WriteRestoreStep(s, state.registers, complete); err != nil {
@@ -283,123 +330,10 @@ func (m *Move) copyData(ctx context.Context, s *client.Session, p proposal, d *d
 		return err
 	}
 
-	m.journal.Released = true
-	return m.journal.save(m.app)
-}
-
-// stopDocker stops the project's containers, dependants first, and returns when the last one had exited.
-func (m *Move) stopDocker(ctx context.Context) (time.Time, error) {
-	// The question and the early copy may have taken hours.
-	planned := m.survey
-	if err := m.look(ctx); err != nil {
-		return time.Time{}, err
+	for _, m := range set.members {
+		m.journal.Released = true
 	}
-	if err := m.survey.check(); err != nil {
-		return time.Time{}, exit.Wrap("look at Docker's data", err)
-	}
-	if err := m.lateRefusal(); err != nil {
-		return time.Time{}, err
-	}
-
-	isSame := func(a, b engine.Container) bool { return a.Name == b.Name && a.Image == b.Image }
-	if !slices.EqualFunc(planned.own, m.survey.own, isSame) || !maps.Equal(planned.sources, m.survey.sources) {
-		return time.Time{}, exit.Errorf(exit.Failed, "Docker's project has changed since the plan was made")
-	}
-
-	m.journal.noteContainers(m.survey)
-	m.journal.Placeholders = m.survey.placeholders()
-	if err := m.journal.save(m.app); err != nil {
-		return time.Time{}, err
-	}
-
-	if m.survey.isRunning() {
-		m.app.Talk("stopping Docker's containers")
-	}
-	for _, layer := range slices.Backward(layersOf(m.journal.Containers)) {
-		// An interrupt could not end the stop inside Docker.
-		if err := m.docker.Each(context.WithoutCancel(ctx), layer, "stop"); err != nil {
-			return time.Time{}, exit.Errorf(exit.Failed, "%w", err)
-		}
-	}
-
-	stoppedAt := time.Now()
-	if err := m.look(context.WithoutCancel(ctx)); err != nil {
-		return stoppedAt, err
-	}
-	for i, entry := range m.journal.Containers {
-		if at := slices.IndexFunc(m.survey.own, func(c engine.Container) bool { return c.ID == entry.ID }); at >= 0 {
-			m.journal.Containers[i].StartedAt = m.survey.own[at].State.StartedAt
-		}
-	}
-
-	m.survey.sources = planned.sources
-	if err := cmp.Or(m.journal.save(m.app), m.checkStopped(m.survey.own)); err != nil {
-		return stoppedAt, err
-	}
-
-	// Redis, for one, writes its first file when it stops.
-	if err := m.survey.checkUndeclared(); err != nil {
-		return stoppedAt, exit.Wrap("look at Docker's data", err)
-	}
-	return stoppedAt, m.lateRefusal()
-}
-
-// checkStopped fails if one of the project's containers runs, or has been created or started since the stop.
-func (m *Move) checkStopped(present []engine.Container) error {
-	for _, c := range present {
-		isAsStopped := func(entry stoppedContainer) bool { return entry.ID == c.ID && entry.StartedAt == c.State.StartedAt }
-		if c.State.Running || !slices.ContainsFunc(m.journal.Containers, isAsStopped) {
-			return startedError(c.Name)
-		}
-	}
-	return nil
-}
-
-func startedError(name string) error {
-	return exit.Errorf(exit.Failed, "something has started Docker's container %s during the move\n"+
-		"  Pause the cron jobs and watchdogs that start containers.", name)
-}
-
-// disableDocker keeps Docker from running the project again, also after a power cut, and then checks that the copy is current.
-func (m *Move) disableDocker(ctx context.Context, stoppedAt time.Time) error {
-	var ids []string
-	for _, c := range m.journal.Containers {
-		ids = append(ids, c.ID)
-	}
-	if err := m.docker.Each(ctx, ids, "update", "--restart", "no"); err != nil {
-		return exit.Errorf(exit.Failed, "%w", err)
-	}
-	if err := m.docker.Sync(ctx); err != nil {
-		return exit.Errorf(exit.Failed, "%w", err)
-	}
-	if err := hostsetup.Add(ctx, m.app, m.entry()); err != nil {
-		return err
-	}
-
-	sources := m.survey.sources
-	if err := m.look(ctx); err != nil {
-		return err
-	}
-	if err := m.checkStopped(slices.Concat(m.survey.own, m.survey.damaged)); err != nil {
-		return err
-	}
-
-	m.survey.sources = sources
-	for _, c := range m.survey.others {
-		m.survey.checkUser(c)
-	}
-	if err := m.lateRefusal(); err != nil {
-		return err
-	}
-
-	// A container of `docker compose run --rm` leaves only its events.
-	timestamp := func(t time.Time) string { return fmt.Sprintf("%d.%09d", t.Unix(), t.Nanosecond()) }
-	started, err := m.docker.Run(ctx, "events", "--since", timestamp(stoppedAt), "--until", timestamp(time.Now()), "--filter", "event=start",
-		"--filter", "label="+engine.LabelProject+"="+m.Project.Spelling, "--format", "{{.Actor.Attributes.name}}")
-	if names := strings.Fields(string(started)); len(names) > 0 {
-		return startedError(names[0])
-	}
-	return exit.Wrap("ask Docker for its events", err)
+	return set.save()
 }
 
 // entry returns the project's entry in this host's list.
@@ -413,45 +347,57 @@ func (m *Move) entry() movedlist.Project {
 	return p
 }
 
-// fail gives the project back to Docker after a failure before the release. The hold stays, with all that has been copied early.
-func (m *Move) fail(ctx context.Context, s *client.Session, steps []*plan.Step, cause error) error {
-	// An interrupt is a cause like any other here, because the operator has to learn where the project runs.
+// entries returns the members' journals.
+func (set *Set) entries() (all []*journal) {
+	for _, m := range set.members {
+		all = append(all, m.journal)
+	}
+	return all
+}
+
+// fail gives the set back to Docker after a failure before the release. The hold stays, with all that has been copied early.
+func (set *Set) fail(ctx context.Context, s *client.Session, steps []*plan.Step, cause error) error {
+	// An interrupt is a cause like any other here, because the operator has to learn where the projects run.
 	if ctx.Err() != nil {
 		cause = exit.Errorf(exit.Interrupted, "interrupted")
 	}
 	ctx = context.WithoutCancel(ctx)
 
 	// This command has released nothing. Unless the cluster says that another has taken over, Docker's data is the only current one.
-	state, err := m.readOwn(s)
+	state, err := set.readOwn(s)
 	if errors.Is(err, errTakenOver) {
 		return errTakenOver
 	}
 	if err == nil && state.any(func(spec *workload.Spec) bool { return spec.Restore.Phase == workload.RestoreDone }) {
-		if err := m.hold(s, state, steps); err != nil {
-			m.app.Talk("warning: Colloid may still claim the project's ports: %v", err)
+		if err := set.hold(s, state, steps); err != nil {
+			set.app.Talk("warning: Colloid may still claim the ports of %s: %v", set, err)
 		}
 	}
 
-	name := m.Project.Spelling
-	remedy := "\n  To try again, repeat the command. To give up the move, run `" + cmdline.Format("colloid moved abandon %s", name) + "`."
-	m.journal.Released = false
-	if len(m.journal.Containers) > 0 {
-		m.app.Talk("starting Docker's containers again")
+	for _, m := range set.members {
+		m.journal.Released = false
 	}
-	if err := m.journal.returnToDocker(ctx, m.app, m.docker); err != nil {
-		return exit.WithLine(cause, fmt.Sprintf("%s has not moved, and MAY BE DOWN: %v%s", name, err, remedy))
+	if len(stoppedBy(set.entries())) > 0 {
+		set.app.Talk("starting Docker's containers again")
 	}
-	return exit.WithLine(cause, name+" has not moved, and Docker has it as before"+remedy)
+
+	outcome := set.String() + set.choose(" has not moved, and ", " have not moved, and ")
+	remedy := "\n  To try again, repeat the command. To give up the move, run `" +
+		cmdline.Format("colloid moved abandon %s", set.first().Project.Spelling) + "`."
+	if err := set.journals.returnToDocker(ctx, set.docker, set.entries()); err != nil {
+		return exit.WithLine(cause, fmt.Sprintf("%sMAY BE DOWN: %v%s", outcome, err, remedy))
+	}
+	return exit.WithLine(cause, outcome+"Docker has "+set.choose("it", "them")+" as before"+remedy)
 }
 
-// release lets all workloads start. An attempt that has released one has completed the data of all.
-func (m *Move) release(s *client.Session) error {
-	state, err := m.readState(s)
+// release lets all workloads of some projects start. An attempt that has released one has completed the data of all.
+func (set *Set) release(s *client.Session, projects []string) error {
+	state, err := readState(s, projects)
 	if err != nil {
 		return err
 	}
 
-	isReleased := state.isReleased(m.journal)
+	isReleased := set.IsReleased() || state.isReleased(set.first().journal)
 	released := map[string]*workload.Spec{}
 	for key, spec := range state.specs {
 		if !spec.IsBeingMoved() {
@@ -459,7 +405,7 @@ func (m *Move) release(s *client.Session) error {
 		}
 
 		// Only the attempt that has written this phase knows that Docker has not run since.
-		if spec.Restore.Phase != workload.RestoreDone || (!isReleased && spec.Restore.Run != m.attempt.Run) {
+		if spec.Restore.Phase != workload.RestoreDone || (!isReleased && spec.Restore.Run != set.attempt.Run) {
 			return errTakenOver
 		}
 		released[key] = spec.Released()
@@ -469,26 +415,4 @@ func (m *Move) release(s *client.Session) error {
 		return errTakenOver
 	}
 	return deploy.WriteRestoreStep(s, state.registers, released)
-}
-
-// await records the release, and waits until it is ready.
-func (m *Move) await(ctx context.Context, s *client.Session, steps []*plan.Step, d *deploy.Deployment) (err error) {
-	for _, st := range steps {
-		st.Spec = st.Spec.Released()
-		st.Encoded, _ = workload.Encode(st.Spec) // it has been written
-		m.app.Data("%s %s", st.Name(), plan.Created)
-		m.app.Result.Add(client.KindWorkload, st.Name(), string(plan.Created))
-	}
-
-	d.Steps = steps
-	d.Summary = "move from Docker"
-	d.Histories = map[string]*deploy.History{m.Project.Name: {Project: m.Project.Name}}
-	d.Status, err = s.Status()
-	if err != nil {
-		return err
-	}
-	if err := d.Record(s); err != nil {
-		return err
-	}
-	return d.Finish(ctx, s, deploy.WaitFlags{Enabled: true, Timeout: d.Wait.Timeout})
 }

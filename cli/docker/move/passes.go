@@ -66,10 +66,10 @@ func fillAll(ctx context.Context, s *client.Session, filler *volumes.Filler) err
 	return nil
 }
 
-// describeDowntime returns the plan's line about the downtime, given the estimate for the last passes.
+// describeDowntime returns the end of the plan's line about the downtime, given the estimate for the last passes.
 func describeDowntime(lastPass time.Duration) string {
 	const (
-		span = "the project is down from the stop of Docker's containers until Colloid's are ready"
+		span = "down from the stop of Docker's containers until Colloid's are ready"
 		step = 5 * time.Second // an estimate is no more exact, and the move's other steps take about as long
 	)
 

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
+	"colloid.net/internal/hostaccess"
 )
 
 // AcceptNames are the refusals of a move that an operator may lift.
@@ -24,6 +25,7 @@ var AcceptNames = []accept.Name{
 	accept.LocalLogs,
 	accept.NoBackup,
 	accept.StaleDirectory,
+	accept.Stop,
 }
 
 // A planCheck returns one kind of reasons against a move, and may add to its proposal. It changes nothing else. An error means that
@@ -42,59 +44,145 @@ var checks = []planCheck{
 }
 
 // propose returns the plan for a goal, unless a refusal stands. It changes nothing.
-func (m *Move) propose(ctx context.Context, s *client.Session, goal plan.Goal, d *deploy.Deployment) (p proposal, err error) {
-	p.deployment = d
-	p.change, err = deploy.Propose(s, goal)
+func (set *Set) propose(ctx context.Context, s *client.Session, goal plan.Goal, d *deploy.Deployment) (p setProposal, err error) {
+	change, err := deploy.Propose(s, goal)
 	if err != nil {
-		return p, m.WithRefusals(err)
+		return p, set.WithRefusals(err)
 	}
 
-	refusals := slices.Concat(m.survey.refusals, p.change.Refusals())
-	for _, check := range checks {
-		found, err := check(m, ctx, s, &p)
-		if err != nil {
-			return p, m.refusalWith(refusals, err)
-		}
-		refusals = append(refusals, found...)
+	set.adopt(&p, change)
+	refusals, err := set.runChecks(ctx, s, goal, &p, d)
+	if err != nil {
+		return p, set.refusalWith(refusals, err)
 	}
 
 	// The hosts judge only a complete plan.
-	isComplete := p.change.Refusal() == nil
+	isComplete := change.Refusal() == nil
 	if isComplete {
-		p.change, err = deploy.Prepare(s, goal)
+		change, err = deploy.Prepare(s, goal)
 		if err != nil {
-			return p, m.refusalWith(refusals, err)
+			return p, set.refusalWith(refusals, err)
 		}
 	}
 
-	if err := m.refusal(m.app.Unaccepted(refusals)); err != nil {
+	if err := set.refusal(set.app.Unaccepted(refusals)); err != nil {
 		return p, err
 	}
 
 	// The operator has just lifted the planner's refusal, which may change the plan.
 	if !isComplete {
-		p.change, err = deploy.Prepare(s, goal)
+		change, err = deploy.Prepare(s, goal)
+		if err != nil {
+			return p, err
+		}
 	}
-	return p, err
+
+	set.adopt(&p, change)
+	return p, nil
 }
 
-// WithRefusals adds the refusals that Find has gathered to an error that keeps the caller from reaching Run.
-func (m *Move) WithRefusals(err error) error {
+// adopt makes a change the set's plan, and gives each member its part.
+func (set *Set) adopt(p *setProposal, change *deploy.Change) {
+	p.change = change
+	for _, m := range set.members {
+		m.proposal.change = change.Part(m.Project.Name)
+	}
+}
+
+// runChecks returns all reasons against a plan. After an error, it returns those that it has found so far.
+func (set *Set) runChecks(ctx context.Context, s *client.Session, goal plan.Goal, p *setProposal, d *deploy.Deployment) ([]accept.Refusal, error) {
+	own := map[*Move][]accept.Refusal{}
+	err := set.each(ctx, func(m *Move, ctx context.Context) error {
+		m.proposal.deployment = d
+		for _, check := range checks {
+			found, err := check(m, ctx, s, &m.proposal)
+			if err != nil {
+				return err
+			}
+			own[m] = append(own[m], found...)
+		}
+		return nil
+	})
+
+	refusals := slices.Concat(set.gathered(own), p.change.Refusals())
+	if err != nil {
+		return refusals, err
+	}
+
+	unforced, err := set.checkUnforced(s, goal)
+	if err != nil {
+		return refusals, err
+	}
+
+	set.proposePolicy(ctx, s, p)
+	shortage, err := set.checkSpace(ctx, s, p, d)
+	return slices.Concat(refusals, unforced, shortage), err
+}
+
+// gathered returns the refusals that need no plan, and some more of each member.
+func (set *Set) gathered(more map[*Move][]accept.Refusal) []accept.Refusal {
+	own := func(m *Move) []accept.Refusal { return slices.Concat(m.survey.refusals, more[m]) }
+	refusals := merge(set, own, func(r accept.Refusal, prefix string) accept.Refusal {
+		r.Message = prefix + r.Message
+		return r
+	})
+	return slices.Concat(refusals, set.checkSharing(), set.refuseNeighbours())
+}
+
+// merge returns the distinct items of all members. It gives each the names of the members that have it, unless all do.
+func merge[T comparable](set *Set, itemsOf func(*Move) []T, withPrefix func(T, string) T) (merged []T) {
+	owners := map[T][]string{}
+	for _, m := range set.members {
+		for _, item := range itemsOf(m) {
+			merged, owners[item] = with(merged, item), with(owners[item], m.Project.Spelling)
+		}
+	}
+
+	for i, item := range merged {
+		if len(owners[item]) < len(set.members) {
+			merged[i] = withPrefix(item, strings.Join(owners[item], ", ")+": ")
+		}
+	}
+	return merged
+}
+
+// checkUnforced returns the planner's refusals that --force has lifted for other members than the command's own project.
+func (set *Set) checkUnforced(s *client.Session, goal plan.Goal) (refusals []accept.Refusal, _ error) {
+	if !goal.Force || len(set.members) == 1 {
+		return nil, nil
+	}
+
+	goal.Force = false
+	change, err := deploy.Propose(s, goal)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, f := range change.At(plan.LevelRefuse) {
+		if plan.FindStep(set.first().proposal.change.Steps, client.NameOf(f.Key)) == nil {
+			refusals = append(refusals, f.Refusal())
+		}
+	}
+	return refusals, nil
+}
+
+// WithRefusals adds the refusals that Find has gathered to an error that keeps the caller from reaching the plan.
+func (set *Set) WithRefusals(err error) error {
 	if err == nil {
 		return nil
 	}
-	return m.refusalWith(m.survey.refusals, err)
+	return set.refusalWith(set.gathered(nil), err)
 }
 
 // refusalWith lists an error among those refusals that no flag has lifted. The error may well be their consequence.
-func (m *Move) refusalWith(refusals []accept.Refusal, err error) error {
-	refusals = m.standing(refusals)
+func (set *Set) refusalWith(refusals []accept.Refusal, err error) error {
+	refusals = set.first().standing(refusals)
 	if len(refusals) == 0 || errors.Is(err, context.Canceled) {
 		return err
 	}
 
 	message := strings.TrimSuffix(err.Error(), "\nnothing was written")
-	return m.refusal(append(refusals, accept.Refusal{Message: message}))
+	return set.refusal(append(refusals, accept.Refusal{Message: message}))
 }
 
 // standing returns the refusals that the operator has not lifted. It asks no question.
@@ -103,16 +191,18 @@ func (m *Move) standing(refusals []accept.Refusal) []accept.Refusal {
 }
 
 // refusal returns the error for some refusals, or nil if there are none.
-func (m *Move) refusal(refusals []accept.Refusal) error {
+func (set *Set) refusal(refusals []accept.Refusal) error {
 	if len(refusals) == 0 {
 		return nil
 	}
 
 	var messages []string
 	for _, r := range refusals {
-		messages = append(messages, output.Message(r.String()))
+		messages = with(messages, output.Message(r.String()))
 	}
-	last := "cannot move " + m.Project.Spelling + " from Docker, so nothing was changed"
+
+	last := "cannot move " + set.String() + " from Docker, so nothing was changed" + set.choose("", "\n"+
+		"  These projects share networks, so they move only together. To stop one of them for good instead, add --accept "+string(accept.Stop)+".")
 	return &exit.Error{Code: exit.Usage, Lines: append(output.Group(messages...), last)}
 }
 
@@ -132,35 +222,56 @@ func refusalsOf(messages ...string) (refusals []accept.Refusal) {
 	return refusals
 }
 
-// checkData refuses sources that root cannot read, or that do not fit.
-func (m *Move) checkData(ctx context.Context, s *client.Session, p *proposal) (_ []accept.Refusal, err error) {
-	filler := m.fillerOf(p.change, p.deployment)
-	if problems := filler.CheckImports(ctx, s); len(problems) > 0 {
-		return refusalsOf(problems...), nil
+// checkData refuses sources that root cannot read.
+func (m *Move) checkData(ctx context.Context, s *client.Session, p *proposal) ([]accept.Refusal, error) {
+	problems := m.fillerOf(p.change, p.deployment).CheckImports(ctx, s)
+	p.isUnreadable = len(problems) > 0
+	return refusalsOf(problems...), nil
+}
+
+// checkSpace refuses data that does not fit. The members share the disk, so only their sum counts.
+func (set *Set) checkSpace(ctx context.Context, s *client.Session, p *setProposal, d *deploy.Deployment) (_ []accept.Refusal, err error) {
+	if slices.ContainsFunc(set.members, func(m *Move) bool { return m.proposal.isUnreadable }) {
+		return nil, nil
 	}
 
-	p.space, err = filler.MeasureSpace(ctx, s)
+	p.space, err = set.first().fillerOf(p.change, d).MeasureSpace(ctx, s)
 	if err != nil {
 		return nil, exit.Wrap("measure Docker's data", err)
 	}
-	if shortage := p.space.Err(); shortage != nil && !m.Force {
+	if shortage := p.space.Err(); shortage != nil && !set.first().Force {
 		return refusalsOf(shortage.Error() + "\n  To try the copy anyway, add --force."), nil
 	}
 	return nil, nil
 }
 
-// checkPolicy proposes the host policy for what the containers already have, and refuses what needs more.
+// checkPolicy refuses services that need more from host policy than the project's own containers already have.
 func (m *Move) checkPolicy(ctx context.Context, s *client.Session, p *proposal) (refusals []accept.Refusal, _ error) {
 	var advice []string
 	p.policy, advice = deploy.DividePolicy(ctx, s, p.change.Steps, m.survey.hasPrivilege)
-	for _, port := range m.hostPorts {
-		p.policy = with(p.policy, fmt.Sprint("allow_host_port ", port))
-	}
-
 	for _, line := range advice {
 		refusals = append(refusals, accept.Refusal{Message: strings.TrimPrefix(line, "warning: ")})
 	}
 	return refusals, nil
+}
+
+// proposePolicy proposes the host policy for what the containers of all members already have.
+func (set *Set) proposePolicy(ctx context.Context, s *client.Session, p *setProposal) {
+	// The members' own statements may contradict each other, as two lowest ports do.
+	needy := slices.DeleteFunc(slices.Clone(set.members), func(m *Move) bool { return len(m.proposal.policy) == 0 })
+	if len(needy) == 1 {
+		p.policy = needy[0].proposal.policy
+	} else if len(needy) > 1 {
+		p.policy, _ = deploy.DividePolicy(ctx, s, p.change.Steps, func(need hostaccess.Need) bool {
+			return slices.ContainsFunc(needy, func(m *Move) bool { return m.survey.hasPrivilege(need) })
+		})
+	}
+
+	for _, m := range set.members {
+		for _, port := range m.hostPorts {
+			p.policy = with(p.policy, fmt.Sprint("allow_host_port ", port))
+		}
+	}
 }
 
 // checkRoot refuses an operator who could not complete the move's changes to this host.

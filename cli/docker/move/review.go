@@ -23,15 +23,23 @@ import (
 // edgePolicy are the statements that turn the edge on.
 var edgePolicy = []string{"listen http :80", "listen https :443"}
 
-// proposal is the part of a move's plan that follows from the cluster.
+// setProposal is the part of a set's plan that follows from the cluster, and that concerns all members.
+type setProposal struct {
+	change *deploy.Change
+	space  volumes.Space
+	policy []string // the statements to add to runnerd's policy
+}
+
+// proposal is like setProposal for one project.
 type proposal struct {
 	deployment *deploy.Deployment // has the command's flags
-	change     *deploy.Change
-	space      volumes.Space
-	policy     []string     // the statements to add to runnerd's policy
-	widerPorts []publicPort // those that are refused as wider than Docker's
+	change     *deploy.Change     // has only the project's steps and fills
+	policy     []string           // the statements that runnerd's policy lacks for it
+	widerPorts []publicPort       // those that are refused as wider than Docker's
 	needsEdge  bool
 	links      bool // docker is to be linked to Colloid
+
+	isUnreadable bool // root cannot read one of its sources
 }
 
 // attachSources makes the goal fill each volume from its source, through root on this host.
@@ -74,10 +82,19 @@ func (m *Move) fillerOf(c *deploy.Change, d *deploy.Deployment) *volumes.Filler 
 	return filler
 }
 
-// edgeObstacles returns the reasons why the edge could not start once the project's containers have stopped.
+// edgeObstacles returns the reasons why the edge could not start once the set's containers have stopped.
 func (m *Move) edgeObstacles() (refusals []string) {
 	if target, _ := m.app.Target(); target == nil || target.Name == "" {
 		return []string{"the project has ingress lines, but no host has an edge\n  Create a context with `colloid context set`, or remove those lines."}
+	}
+
+	var stopping, staying []engine.Container
+	for _, c := range m.survey.docker.Containers {
+		if m.survey.isInSet(c) {
+			stopping = append(stopping, c)
+		} else {
+			staying = append(staying, c)
+		}
 	}
 
 	for _, number := range []uint16{80, 443} {
@@ -85,7 +102,7 @@ func (m *Move) edgeObstacles() (refusals []string) {
 		isOwn := func(c engine.Container) bool {
 			return hasPort(c) || (c.State.Running && c.HostConfig.NetworkMode == "host")
 		}
-		isTaken := slices.ContainsFunc(m.survey.others, hasPort) || (readSockets().isListening(uint64(number)) && !slices.ContainsFunc(m.survey.own, isOwn))
+		isTaken := slices.ContainsFunc(staying, hasPort) || (readSockets().isListening(uint64(number)) && !slices.ContainsFunc(stopping, isOwn))
 		if isTaken {
 			refusals = append(refusals, fmt.Sprintf("the project's ingress lines need port %d, which a server outside the project has\n"+
 				"  Stop that server. Or remove the ingress lines, publish a port, and send that server's requests there.", number))
@@ -95,20 +112,41 @@ func (m *Move) edgeObstacles() (refusals []string) {
 }
 
 // show prints the plan.
-func (m *Move) show(ctx context.Context, p proposal) error {
-	outside, err := m.describeOutsideFiles(ctx)
-	if err != nil {
+func (set *Set) show(ctx context.Context, p setProposal) error {
+	outside := map[*Move][]string{}
+	err := set.each(ctx, func(m *Move, ctx context.Context) (err error) {
+		outside[m], err = m.describeOutsideFiles(ctx)
 		return exit.Wrap("ask Docker for the files outside volumes", err)
+	})
+	if err != nil {
+		return err
 	}
 
-	m.app.Talk("Docker has the project %s on this host. This is the plan to move it:", m.Project.Spelling)
-	m.section("Data, of which Docker keeps its copy:", m.describeData(p))
-	m.section("Images that are sent from Docker:", m.describeImages(p.change.Steps))
-	m.section("Files outside volumes, which are NOT moved, but saved in an image:", outside)
-	m.section("Stopped containers whose services run again, as after `docker compose up`:", m.describeStopped())
-	m.section("Changes to this host:", m.describeHost(p))
-	m.section("What stops working:", m.describeLosses(p))
+	first := set.first()
+	if len(set.members) == 1 {
+		set.app.Talk("Docker has the project %s on this host. This is the plan to move it:", set)
+	} else {
+		set.app.Talk("Docker has the projects %s on this host, and they share networks. This is the plan to move them together:", set)
+		first.section("Compose files:", set.describeFiles())
+	}
+
+	first.section("Data, of which Docker keeps its copy:", append(set.lines((*Move).describeData), describeSpace(p.space)...))
+	first.section("Images that are sent from Docker:", set.lines((*Move).describeImages))
+	first.section("Files outside volumes, which are NOT moved, but saved in an image:", set.lines(func(m *Move, _ proposal) []string { return outside[m] }))
+	first.section("Stopped containers whose services run again, as after `docker compose up`:", set.describeStopped())
+	first.section("Changes to this host:", set.describeHost(p))
+	first.section("What stops working:", set.describeLosses(p))
 	return nil
+}
+
+// lines returns the distinct lines of all members.
+func (set *Set) lines(describe func(*Move, proposal) []string) (lines []string) {
+	for _, m := range set.members {
+		for _, line := range describe(m, m.proposal) {
+			lines = with(lines, line)
+		}
+	}
+	return lines
 }
 
 func (m *Move) section(title string, lines []string) {
@@ -138,16 +176,19 @@ func (m *Move) describeData(p proposal) (lines []string) {
 			}
 		}
 	}
+	return lines
+}
 
-	if space := p.space; space.Host != "" {
+func describeSpace(space volumes.Space) (lines []string) {
+	if space.Host != "" {
 		lines = append(lines, fmt.Sprintf("%s in %s need up to %s, and %s has %s of free space for volumes", volumes.Size(space.Bytes),
 			output.Counted(int(space.Files), "file"), volumes.Size(space.Needed), space.Host, volumes.Size(space.Free)))
 	}
 	return lines
 }
 
-func (m *Move) describeImages(steps []*plan.Step) (lines []string) {
-	for _, st := range steps {
+func (m *Move) describeImages(p proposal) (lines []string) {
+	for _, st := range p.change.Steps {
 		if m.usesDockerImage(st.Desired) {
 			lines = with(lines, fmt.Sprintf("%s (%.12s)", st.Spec.Image, strings.TrimPrefix(m.images[st.Key].Digest, "sha256:")))
 		}
@@ -200,10 +241,12 @@ func changedFiles(c engine.Container, diff string) (files []string) {
 	return files
 }
 
-func (m *Move) describeStopped() (lines []string) {
-	for _, c := range m.survey.own {
-		if d := m.survey.workloadOf(c); !c.State.Running && d.Spec.Replicas > 0 {
-			lines = append(lines, c.Name)
+func (set *Set) describeStopped() (lines []string) {
+	for _, m := range set.members {
+		for _, c := range m.survey.own {
+			if d := m.survey.workloadOf(c); !c.State.Running && d.Spec.Replicas > 0 {
+				lines = append(lines, c.Name)
+			}
 		}
 	}
 	if len(lines) > 0 {
@@ -212,10 +255,23 @@ func (m *Move) describeStopped() (lines []string) {
 	return lines
 }
 
-func (m *Move) describeHost(p proposal) (lines []string) {
+func (set *Set) describeHost(p setProposal) (lines []string) {
 	for _, statement := range p.policy {
 		lines = append(lines, "add `"+statement+"` to runnerd's policy")
 	}
+	lines = append(lines, set.lines((*Move).describeHost)...)
+
+	count := 0
+	for _, m := range set.members {
+		count += len(m.survey.own)
+	}
+	if count > 0 {
+		lines = append(lines, "remove Docker's "+output.Counted(count, "container")+" once Colloid runs "+set.choose("the project", "their projects"))
+	}
+	return append(lines, "take the containers' names with placeholders, so that Docker cannot start a project on its old data")
+}
+
+func (m *Move) describeHost(p proposal) (lines []string) {
 	if p.needsEdge {
 		lines = append(lines, "turn on the edge, which serves the ingress lines on ports 80 and 443")
 	}
@@ -228,17 +284,19 @@ func (m *Move) describeHost(p proposal) (lines []string) {
 			lines = append(lines, "mount the volume on "+path+", and keep the present directory in before-colloid")
 		}
 	}
+	return lines
+}
 
-	if count := len(m.survey.own); count > 0 {
-		lines = append(lines, "remove Docker's "+output.Counted(count, "container")+" once Colloid runs the project")
+func (set *Set) describeLosses(p setProposal) (lines []string) {
+	if set.isRunning() {
+		lines = append(lines, set.choose("the project is ", "the projects are ")+describeDowntime(p.space.LastPass))
 	}
-	return append(lines, "take the containers' names with placeholders, so that Docker cannot start the project on its old data")
+
+	own := merge(set, func(m *Move) []string { return m.describeLosses(m.proposal) }, func(line, prefix string) string { return prefix + line })
+	return slices.Concat(lines, set.describeNeighbours(), own)
 }
 
 func (m *Move) describeLosses(p proposal) (lines []string) {
-	if m.survey.isRunning() {
-		lines = append(lines, describeDowntime(p.space.LastPass))
-	}
 	for _, name := range slices.Sorted(maps.Keys(m.survey.sources)) {
 		if from := m.survey.sources[name]; from.volume == "" && !from.isMissing && m.describeSharing(p, from.path) != "" {
 			lines = append(lines, m.describeSharing(p, from.path))
@@ -254,23 +312,27 @@ func (m *Move) describeLosses(p proposal) (lines []string) {
 	return append(lines, m.survey.warnings...)
 }
 
-// confirm asks the operator, unless a flag has the answers. Only the project's name confirms, because a script's --yes may be older
-// than Docker's project.
-func (m *Move) confirm(p *proposal) error {
-	if m.Confirmed != "" {
+// confirm asks the operator, unless a flag has the answers. Only the projects' names confirm, because a script's --yes may be older
+// than Docker's projects.
+func (set *Set) confirm() error {
+	first, names := set.first(), set.names()
+	flag := cmdline.Format("--from-docker=%s", strings.Join(names, ","))
+	if first.Confirmed != "" {
+		if !slices.Equal(slices.Compact(slices.Sorted(slices.Values(first.confirmed()))), slices.Sorted(slices.Values(names))) {
+			return exit.Rejected(fmt.Sprintf("--from-docker names %.200s, but the move has %s\n"+
+				"  A move has exactly the projects that share networks. To make this one, repeat the command with %s.", first.Confirmed, set, flag))
+		}
 		return nil
 	}
 
-	name := m.Project.Spelling
-	if !m.app.IsInteractive() || m.app.Ask("Move %s from Docker? [y/N]", name) != client.Yes {
+	if !set.app.IsInteractive() || set.app.Ask("Move %s from Docker? [y/N]", set) != client.Yes {
 		return exit.Errorf(exit.Failed, "nothing was changed, because Docker has the project %s\n"+
 			"  To move it without a question, repeat the command with %s, and add --link-docker if scripts call docker.\n"+
-			"  To start without Docker's data, and leave Docker alone, repeat the command with --start-empty.",
-			name, cmdline.Format("--from-docker=%s", name))
+			"  To start without Docker's data, and leave Docker alone, repeat the command with --start-empty.", names[0], flag)
 	}
 
-	if p.links && !m.LinkDocker {
-		p.links = m.app.Ask("Also link docker to Colloid, so that scripts and cron jobs keep working? [y/N]") == client.Yes
+	if p := &first.proposal; p.links && !first.LinkDocker {
+		p.links = set.app.Ask("Also link docker to Colloid, so that scripts and cron jobs keep working? [y/N]") == client.Yes
 	}
 	return nil
 }

@@ -1,6 +1,9 @@
 package move
 
-import "colloid.net/internal/workload"
+import (
+	"colloid.net/cli/compose"
+	"colloid.net/internal/workload"
+)
 
 // stage is the state of a project on its way from Docker to the cluster. It decides whose copy of the data counts.
 //
@@ -21,7 +24,7 @@ const (
 	// attempt, which trusts nothing that an earlier one has filled, or `moved abandon` may change the project.
 	stageHeld
 
-	// stageReleased means that at least one workload has been allowed to start, so all volumes are complete. Only the cluster's
+	// stageReleased means that a workload of the project's set has been allowed to start, so all volumes are complete. Only the cluster's
 	// data counts: nothing is copied again, and nothing starts Docker's containers. Other workloads may still be held, and
 	// Docker's containers may still exist. The next `up` of an admin completes both.
 	stageReleased
@@ -30,14 +33,14 @@ const (
 	stageFinished
 )
 
-// stageOf returns the stage of a project. The journal may be nil, as it is for all but the user who began the move.
-func stageOf(p projectState, j *journal, isListed bool) stage {
+// stageOf returns the stage of a project, given its state and that of its whole set. The journal may be nil.
+func stageOf(p, set projectState, j *journal, isListed bool) stage {
 	// The journal precedes the first hold.
 	hasOnlyBegun := len(p.specs) == 0 && j != nil && !j.Released
 
 	// A project is listed shortly before its release, so the list counts last.
 	switch {
-	case p.isReleased(j):
+	case p.isReleased(j) || (p.isHeld() && set.isReleased(j)):
 		return stageReleased
 	case p.isHeld() || hasOnlyBegun:
 		return stageHeld
@@ -55,7 +58,38 @@ func (p projectState) isHeld() bool { return p.any((*workload.Spec).IsBeingMoved
 // isReleased reports whether a move has let any workload start. Once it holds none, only its journal, which may be nil, shows that.
 func (p projectState) isReleased(j *journal) bool {
 	if p.isHeld() {
-		return p.any(isRunnable)
+		id := p.moveID()
+		return p.any(func(spec *workload.Spec) bool { return isRunnable(spec) && spec.RestoreID >= id })
 	}
 	return j.isReleased() && p.any(func(spec *workload.Spec) bool { return spec.RestoreID >= j.ID })
+}
+
+// moveID returns the ID of the move that holds some workloads, or 0.
+func (p projectState) moveID() (id uint64) {
+	for _, spec := range p.specs {
+		if spec.IsBeingMoved() {
+			id = max(id, spec.RestoreID)
+		}
+	}
+	return id
+}
+
+// projectsOf returns the names in the cluster of the projects that move together with one, including its own. Any workload can claim
+// a move's ID, so the IDs count only if there is no journal.
+func (h *hostJournal) projectsOf(name string, own projectState) []string {
+	projects := []string{compose.NativeName(name)}
+	if j := h.entry(name); j != nil {
+		for _, other := range h.setOf(j) {
+			projects = with(projects, compose.NativeName(other.Project))
+		}
+		return projects
+	}
+
+	id := own.moveID()
+	for _, spec := range own.registers.Specs() {
+		if id != 0 && spec.RestoreID == id {
+			projects = with(projects, spec.Project)
+		}
+	}
+	return projects
 }

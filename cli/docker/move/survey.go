@@ -33,6 +33,10 @@ type survey struct {
 	listed    movedlist.List // the other projects that have moved
 	force     bool
 
+	members    []string    // the names of the set's projects
+	neighbours []neighbour // those that stop with the set
+	hasJoined  bool        // the command does not name the project, and so cannot give it flags or variables
+
 	// hasFiles reports whether a directory has anything but directories in it.
 	hasFiles func(path string) (bool, error)
 
@@ -63,7 +67,12 @@ func (s *survey) refuseUnlessForced(problem, remedy string) {
 		s.warn("%s", problem)
 		return
 	}
-	s.refuse("%s\n  %s\n  To move the project anyway, add --force.", problem, remedy)
+
+	force := "add --force"
+	if s.hasJoined {
+		force = "begin the move in " + s.project.Model().WorkingDir + ", with --force"
+	}
+	s.refuse("%s\n  %s\n  To move the project anyway, %s.", problem, remedy, force)
 }
 
 func with[T comparable](list []T, element T) []T {
@@ -307,48 +316,11 @@ func (s *survey) checkUser(c engine.Container) {
 	}
 }
 
-// checkNeighbour refuses to cut the project off from a container that shares a network with it, such as a proxy.
-func (s *survey) checkNeighbour(c engine.Container) {
-	const remedy = "Publish the service's port on Docker's bridge, as in \"172.17.0.1:8080:80\", and send the container there. " +
-		"Or make the container a service of this project."
-	if !c.State.Running && !c.HostConfig.RestartPolicy.Restarts() {
-		return
-	}
-
-	for _, own := range s.own {
-		if target, _ := strings.CutPrefix(c.HostConfig.NetworkMode, "container:"); target == own.ID || target == own.Name {
-			s.refuseUnlessForced(fmt.Sprintf("the container %s uses the network of %s, and would lose it", c.Name, own.Name), remedy)
-		}
-	}
-
-	for _, network := range s.networks() {
-		if _, isMember := c.NetworkSettings.Networks[network]; isMember {
-			s.refuseUnlessForced(fmt.Sprintf("the container %s shares the network %s with the project, and they would lose each other",
-				c.Name, network), remedy)
-		}
-	}
-}
-
-// networks returns those of Docker's networks in which the project's containers have, or would have, names.
-func (s *survey) networks() (names []string) {
-	for _, network := range s.project.Model().Networks {
-		names = with(names, network.Name)
-	}
-	for _, c := range s.own {
-		for name := range c.NetworkSettings.Networks {
-			names = with(names, name)
-		}
-	}
-
-	slices.Sort(names)
-	return slices.DeleteFunc(names, func(name string) bool { return name == "host" || name == "none" || name == "bridge" })
-}
-
 // checkPorts refuses a port that the project would take from another container.
 func (s *survey) checkPorts(c engine.Container) {
 	for _, d := range s.workloads {
 		for _, port := range d.Spec.Ports {
-			if c.State.Running && publishes(c, port) {
+			if c.State.Running && publishes(c, port) && !s.isStopped(c) {
 				s.refuse("%s publishes port %d, which the container %s has\n  Choose another port, or stop that container.", d.Name(), port.Host, c.Name)
 			}
 		}

@@ -83,7 +83,7 @@ func database(mounts ...string) string {
 	return `{"ID": "1", "Name": "shop-db-1", $OWN(db), "Mounts": [` + strings.Join(mounts, ",") + `]}`
 }
 
-func neighbour(fields string) string {
+func beside(fields string) string {
 	return `, {"Name": "neighbour", "State": {"Running": true}, ` + fields + `}`
 }
 
@@ -157,14 +157,14 @@ func TestRefusals(t *testing.T) {
 		"a volume on NFS": {
 			namedVolume, db, `"shop_db": {"Name": "shop_db", "Driver": "local", "Options": {"type": "nfs", "device": ":/db"}}`, "cannot read",
 		},
-		"a second user":        {namedVolume, db + neighbour(`"Mounts": [`+mountOf("shop_db", "/x")+`]`), "", "neighbour also uses"},
-		"a user of a part":     {namedVolume, db + neighbour(`"Mounts": [`+mountOf("/docker/shop_db/a", "/x")+`]`), "", "neighbour also uses"},
-		"a writer from above":  {namedVolume, db + neighbour(`"Mounts": [`+mountOf("/docker", "/x")+`]`), "", "--force"},
-		"a proxy":              {namedVolume, db + neighbour(`"NetworkSettings": {"Networks": {"shop_default": {}}}`), "", "shares the network"},
-		"a shared namespace":   {namedVolume, db + neighbour(`"HostConfig": {"NetworkMode": "container:1"}`), "", "uses the network of shop-db-1"},
-		"a taken name":         {"services: {db: {image: db, container_name: neighbour}}", database() + neighbour(`"ID": "2"`), "", "the name neighbour"},
+		"a second user":        {namedVolume, db + beside(`"Mounts": [`+mountOf("shop_db", "/x")+`]`), "", "neighbour also uses"},
+		"a user of a part":     {namedVolume, db + beside(`"Mounts": [`+mountOf("/docker/shop_db/a", "/x")+`]`), "", "neighbour also uses"},
+		"a writer from above":  {namedVolume, db + beside(`"Mounts": [`+mountOf("/docker", "/x")+`]`), "", "--force"},
+		"a proxy":              {namedVolume, db + beside(`"NetworkSettings": {"Networks": {"shop_default": {}}}`), "", "shares the network"},
+		"a shared namespace":   {namedVolume, db + beside(`"HostConfig": {"NetworkMode": "container:1"}`), "", "uses the network of shop-db-1"},
+		"a taken name":         {"services: {db: {image: db, container_name: neighbour}}", database() + beside(`"ID": "2"`), "", "the name neighbour"},
 		"a moved one's name":   {"services: {db: {image: db, container_name: old-db-1}}", database(), "", "the name old-db-1"},
-		"another's host port":  {"services: {db: {image: db, ports: [80:81]}}", database() + neighbour(bindsPort80), "", "publishes port 80"},
+		"another's host port":  {"services: {db: {image: db, ports: [80:81]}}", database() + beside(bindsPort80), "", "publishes port 80"},
 		"a part from far away": {"services: {db: {image: db, volumes: [./data:/a, ./data/part:/b]}}", database(mountOf("/srv", "/b")), "", "something else"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -179,7 +179,7 @@ func TestRefusals(t *testing.T) {
 const bindsPort80 = `"HostConfig": {"PortBindings": {"8080/tcp": [{"HostIp": "", "HostPort": "80"}]}}`
 
 func TestAMonitorOfTheWholeHostIsOnlyNamed(t *testing.T) {
-	monitor := neighbour(`"Mounts": [{"Type": "bind", "Source": "/", "Destination": "/host"}], "NetworkSettings": {"Networks": {"bridge": {}}}`)
+	monitor := beside(`"Mounts": [{"Type": "bind", "Source": "/", "Destination": "/host"}], "NetworkSettings": {"Networks": {"bridge": {}}}`)
 	s := surveyOf(t, namedVolume, database(mountOf("shop_db", "/data"))+monitor, "")
 	if len(s.refusals) > 0 || len(s.warnings) != 1 {
 		t.Errorf("got the refusals %q and the warnings %q", s.refusals, s.warnings)
@@ -212,8 +212,10 @@ func TestJournalRemembersTheContainersFromBeforeAnInterruption(t *testing.T) {
 	}
 
 	var j journal
-	j.noteContainers(surveyOf(t, file, containers(`"State": {"Running": true}, "HostConfig": {"RestartPolicy": {"Name": "always"}}`), ""))
-	j.noteContainers(surveyOf(t, file, containers(`"HostConfig": {"RestartPolicy": {"Name": "no"}}`), ""))
+	for _, state := range []string{`"State": {"Running": true}, "HostConfig": {"RestartPolicy": {"Name": "always"}}`, `"HostConfig": {"RestartPolicy": {"Name": "no"}}`} {
+		s := surveyOf(t, file, containers(state), "")
+		j.Containers = noteContainers(s.own, func(c engine.Container) int { return s.project.Depth(c.Service()) }, j.Containers)
+	}
 
 	if got := fmt.Sprint(j.Containers, layersOf(j.Containers)); got != "[{p  2 true always } {d  0 true always } {w  1 false no }] [[d] [w] [p]]" {
 		t.Error(got)
@@ -239,7 +241,7 @@ func FuzzChangedFiles(f *testing.F) {
 
 func TestAContainerOfTheProjectsImageIsNotTheProjects(t *testing.T) {
 	const labels = `"Config": {"Labels": {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}}`
-	if s := surveyOf(t, namedVolume, database()+neighbour(labels), ""); len(s.own) != 1 {
+	if s := surveyOf(t, namedVolume, database()+beside(labels), ""); len(s.own) != 1 {
 		t.Errorf("the move would remove %+v", s.own)
 	}
 }
