@@ -291,7 +291,8 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ProjectSpelling": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
-		"HasImplicitVolumes": true, "StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true, "Direct": true}
+		"HasImplicitVolumes": true, "StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true, "Direct": true,
+		"Edit": true}
 
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[Spec]()) {
 		name := field.Name

@@ -9,7 +9,8 @@ import (
 // conflict only if more than one remains. encoded returns a value's bytes, which are empty for a deletion.
 //
 // Equal values count once. The hold of a restore that has ended does not count at all: it is no operator's edit, but comes from a
-// cell that has died with one step of the restore, which was then repeated elsewhere.
+// cell that has died with one step of the restore, which was then repeated elsewhere. Nor does an edit that has
+// lost its race.
 func Contenders[V any](values []V, encoded func(V) []byte) []V {
 	if len(values) < 2 {
 		return values
@@ -30,7 +31,43 @@ func Contenders[V any](values []V, encoded func(V) []byte) []V {
 		}
 	}
 
-	return contenders
+	return withoutLostEdits(contenders, encoded)
+}
+
+// withoutLostEdits removes the edits that yield to a sibling. Of values that differ only in their edits, one remains.
+func withoutLostEdits[V any](values []V, encoded func(V) []byte) (kept []V) {
+	specs := make([]*Spec, len(values))
+	yields := make([]bool, len(values))
+	for i, v := range values {
+		specs[i], _ = Decode(encoded(v)) // nil for a deletion
+		yields[i] = specs[i] != nil && specs[i].Yields()
+	}
+
+	beats := func(winner, loser int) bool {
+		if yields[winner] != yields[loser] {
+			return yields[loser]
+		}
+		if !DiffersOnlyInEdit(specs[winner], specs[loser]) {
+			return false
+		}
+
+		// A deploy or a rollback beats an edit. Between two edits, all cells only have to agree.
+		if isEdit := specs[loser].hasEditRecord(); isEdit != specs[winner].hasEditRecord() {
+			return isEdit
+		}
+		return bytes.Compare(encoded(values[winner]), encoded(values[loser])) > 0
+	}
+
+	for i, v := range values {
+		hasLost := false
+		for other := range values {
+			hasLost = hasLost || beats(other, i)
+		}
+		if !hasLost {
+			kept = append(kept, v)
+		}
+	}
+	return kept
 }
 
 // isEndedHold reports whether a spec is held by a restore that one of its siblings has outlived. Any spec may be nil.

@@ -12,10 +12,11 @@ func (s *Spec) Digest() uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// InstanceDigest is like Digest but ignores the fields that only affect replica count and placement. Instances are
-// replaced when it changes, so scaling or reprioritising a workload restarts nothing.
+// InstanceDigest is like Digest but ignores the fields that only affect replica count and placement, and an edit.
+// Instances are replaced when it changes, so scaling or reprioritising a workload restarts nothing.
 func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
+	instance.dropEdit()
 	instance.Replicas = 0
 	instance.Stop = Stop{}
 	instance.HasImplicitVolumes = false

@@ -61,10 +61,9 @@ func appendSpec(dst []byte, s *Spec) []byte {
 
 	w := tlvWriter{dst: dst}
 	w.informative(s)
-	for _, record := range s.UnknownInformative { // these sort between the known informative and critical types
-		w.dst = append(w.dst, record...)
-	}
-
+	w.putUnknown(s, 0, tlvEdit)
+	s.encodeEdit(&w)
+	w.putUnknown(s, tlvEdit, math.MaxUint8)
 	w.critical(s)
 	return w.dst
 }
@@ -123,7 +122,16 @@ func (w *tlvWriter) putEach(kind byte, list []string) {
 	}
 }
 
-// informative writes the records that a reader may skip.
+// putUnknown writes the preserved records whose types are from first to below end.
+func (w *tlvWriter) putUnknown(s *Spec, first, end byte) {
+	for _, record := range s.UnknownInformative {
+		if len(record) > 0 && first <= record[0] && record[0] < end {
+			w.dst = append(w.dst, record...)
+		}
+	}
+}
+
+// informative writes the records that a reader may skip, up to tlvEdition.
 func (w *tlvWriter) informative(s *Spec) {
 	u16, u32 := binary.BigEndian.AppendUint16, binary.BigEndian.AppendUint32
 	w.putIf(s.ReplicationFactor != 0, tlvReplicationFactor, s.ReplicationFactor)

@@ -96,7 +96,7 @@ func drawSpec(t *rapid.T) (string, *Spec) {
 
 	drawWords(t, s)
 	drawPolicies(t, s)
-	for _, kind := range slices.Sorted(slices.Values(listOf(t, "unknown", 2, rapid.ByteRange(tlvEdition+1, 0x7f)))) {
+	for _, kind := range slices.Sorted(slices.Values(listOf(t, "unknown", 2, rapid.ByteRange(tlvEdition+1, 0x7f).Filter(preservedType)))) {
 		value := rapid.SliceOfN(rapid.Byte(), 0, 5).Draw(t, "value")
 		s.UnknownInformative = append(s.UnknownInformative, append([]byte{kind, byte(len(value))}, value...))
 	}
@@ -257,6 +257,7 @@ func fullService() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1,
 		Restart: RestartOnFailure, RestartLimit: 2, DiscardsOutput: true,
+		EnvironmentDigest: [32]byte{3}, Edit: Edit{Release: [32]byte{4}, Files: [32]byte{3}, Base: 5},
 		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"},
 		State:      State{Edition: 1, Direct: true, Incarnation: 1, Recreation: 1, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{0, 7}}, MovedImage: MovedImage{[32]byte{1}, [32]byte{2}}},
 		HostMounts: []HostMount{{Path: "/etc/localtime", Target: "/t", ReadOnly: true}},

@@ -18,6 +18,7 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 	written := *s
 	written.ImageVolumes = nil
 	written.State = State{}
+	written.Edit = Edit{}
 
 	// An earlier edition left these out, and its services must be split as they were.
 	written.RestartLimit = 0

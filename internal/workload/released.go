@@ -25,7 +25,8 @@ func ReadableBy(format int, encoded []byte) bool {
 	new(Spec).decodeFixed(&r)
 	for len(r.rest) > 0 && !r.short {
 		kind, _ := r.byte(), r.text()
-		if kind&tlvCritical != 0 && !slices.Contains(known, kind) {
+		mustKnow := kind&tlvCritical != 0 || kind == tlvEdit // a host that skips an edit disagrees about the instances
+		if mustKnow && !slices.Contains(known, kind) {
 			return false
 		}
 	}

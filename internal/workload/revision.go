@@ -11,16 +11,18 @@ func RolledBack(old, current *Spec) *Spec {
 	}
 
 	spec.takeState(current)
+	spec.Edit.Base = 0 // a rollback yields to no other write
 	spec.Replicas = current.Replicas
 	spec.EveryCell = current.EveryCell
 	return spec
 }
 
-// SameDefinition reports whether two specs differ at most in their state, their number of replicas, and what the order of an
-// update has left in their dependencies.
+// SameDefinition reports whether two specs differ at most in their state, their edits, their number of replicas, and what the
+// order of an update has left in their dependencies.
 func SameDefinition(a, b *Spec) bool {
 	digest := func(bare Spec) uint64 {
 		bare.State = State{}
+		bare.dropEdit()
 		bare.ScaleTo(0)
 		bare.DependsOn = slices.Clone(bare.DependsOn)
 		for i := range bare.DependsOn {

@@ -10,8 +10,8 @@ import (
 // secretsDirectory holds the files that count as secrets, as in Docker. All other files are configuration.
 const secretsDirectory = "/run/secrets/"
 
-// KeepSecrets gives each secret of e the value that it has in present, if it exists there. It returns the names of the
-// variables and the paths of the files that this has changed.
+// KeepSecrets gives each secret of e the value that it has in present, if it exists there, and keeps the present
+// certificates. It returns the names of the variables and the paths of the files that this has changed.
 func (e *Environment) KeepSecrets(present *Environment) (rotated []string) {
 	for i, old := range e.Variables {
 		at := slices.IndexFunc(present.Variables, func(v Variable) bool { return v.Name == old.Name })
@@ -33,7 +33,7 @@ func (e *Environment) KeepSecrets(present *Environment) (rotated []string) {
 		}
 	}
 
-	return rotated
+	return append(rotated, e.keepCertificates(present)...)
 }
 
 // DiffEnvironments returns a line for each secret and file that is added, removed or changed. It reveals no content.

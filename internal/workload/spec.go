@@ -233,5 +233,8 @@ type Spec struct {
 	// ImageVolumes lists the paths that the image declares with VOLUME. `colloid apply` sets it with ImageDigest.
 	ImageVolumes []string
 
+	// Edit is set by [Spec.Edited]. The configuration text has no key for it, and a new definition has none.
+	Edit Edit
+
 	State
 }

@@ -1,8 +1,8 @@
 package workload
 
 // TLV record types. Records (type 1, uvarint length, value) follow the fixed part of an encoded spec in ascending
-// order. A decoder may skip an unknown type unless tlvCritical is set. Non-critical types are assigned without gaps, so
-// unknown ones sort after known ones. Recorded specs have 19 and 21 to 24 as unknown types, so those must stay unused.
+// order. A decoder may skip an unknown type unless tlvCritical is set. Recorded specs have 19 and 21 to 24 as unknown
+// types, so those must stay unused.
 const (
 	tlvReplicationFactor = 1  // u8
 	tlvImageDigest       = 2  // SHA-256
@@ -22,6 +22,7 @@ const (
 	tlvAccepted          = 16 // names, with a space between them
 	tlvMovedImage        = 17 // two SHA-256: in the cluster, and in the registry
 	tlvEdition           = 18 // u8
+	tlvEdit              = 20 // the SHA-256 of the release's environment, and Edit.Base 8
 
 	tlvCritical = 0x80
 
@@ -38,7 +39,7 @@ const (
 // tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	between := func(first, last byte) bool { return first <= kind && kind <= last }
-	return between(tlvReplicationFactor, tlvEdition) || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
+	return between(tlvReplicationFactor, tlvEdition) || kind == tlvEdit || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
 }
 
 // tlvRepeats reports whether a known type may occur more than once.

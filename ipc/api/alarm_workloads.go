@@ -2,6 +2,18 @@ package api
 
 // Alarms about workloads.
 var (
+	AlarmEditNeedsRestart = defineAlarm("edit-needs-restart",
+		"A container still has old files, because an earlier version of Colloid started it, and it cannot take edits while it runs.",
+		"Restart the service once, with `colloid restart`.")
+
+	AlarmEditUndelivered = defineAlarm("edit-undelivered",
+		"The cluster has had an edit of a service's files for 15 minutes, but one of its containers still has the old files.",
+		"Fix the cause that the alarm names, or restart the service with `colloid restart`.")
+
+	AlarmEditUnsent = defineAlarm("edit-unsent",
+		"A file or directory has changed on a host, but that host cannot send the change to the service that has a copy of it.",
+		"Fix the cause that the alarm names. The host keeps trying.")
+
 	AlarmHostPathMissing = defineAlarm("host-path-missing",
 		"A container cannot start, because a directory or file that it mounts from the host is missing.",
 		"Mount the disk or the share. To start without the data, create the directory for the user and group 65534.")

@@ -65,6 +65,7 @@ const (
 	ErrorTimeout     uint16 = 110 // ETIMEDOUT
 	ErrorUnreachable uint16 = 113 // EHOSTUNREACH
 	ErrorPending     uint16 = 115 // EINPROGRESS: the join needs approval; the text has the code
+	ErrorQuota       uint16 = 122 // EDQUOT: the cluster has no room for the files of an edit
 )
 
 // Protocol limits.

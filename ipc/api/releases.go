@@ -83,6 +83,8 @@ type KeptSecrets struct {
 	Rotated []string `json:"rotated,omitempty"` // the secrets that differ between the old and the present one
 	Changes []string `json:"changes,omitempty"` // from the present one to the new one, as lines of a diff
 	Launch  []byte   `json:"launch,omitempty"`  // see workload.Join
+	// IsEdit is set if a running container can change from the old environment to the new one.
+	IsEdit bool `json:"is_edit,omitempty"`
 }
 
 // PushedImage is an image, module or executable that an operator has pushed or loaded, and that a release names.

@@ -955,7 +955,8 @@ func (x *NoBlob) GetBusy() bool {
 	return false
 }
 
-// Start asks for an instance to run until a Stop. Repeating it is harmless.
+// Start asks for an instance to run until a Stop. Repeating it is harmless. If its spec has other files than that of the
+// existing instance, it is an edit: the running container gets those files, and so do its later runs.
 type Start struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Id          *InstanceID            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2508,6 +2509,7 @@ type Hello struct {
 	Shares        []string `protobuf:"bytes,160,rep,name=shares,proto3" json:"shares,omitempty"`                                  // the paths of the policy's share statements that are mounted
 	ClusterPorts  bool     `protobuf:"varint,230,opt,name=cluster_ports,json=clusterPorts,proto3" json:"cluster_ports,omitempty"` // the ports in Publish are not held by instances
 	Alarms        []*Alarm `protobuf:"bytes,240,rep,name=alarms,proto3" json:"alarms,omitempty"`
+	TakesEdits    bool     `protobuf:"varint,241,opt,name=takes_edits,json=takesEdits,proto3" json:"takes_edits,omitempty"` // see Start
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2666,6 +2668,13 @@ func (x *Hello) GetAlarms() []*Alarm {
 		return x.Alarms
 	}
 	return nil
+}
+
+func (x *Hello) GetTakesEdits() bool {
+	if x != nil {
+		return x.TakesEdits
+	}
+	return false
 }
 
 // Alarm is a problem of this host. The fields are those of api.Alarm.
@@ -2889,6 +2898,9 @@ type Instance struct {
 	ImageStartSeconds  uint32                 `protobuf:"varint,242,opt,name=image_start_seconds,json=imageStartSeconds,proto3" json:"image_start_seconds,omitempty"`    // how long the image's HEALTHCHECK, if that is in force, lets it take to start
 	Fetching           bool                   `protobuf:"varint,243,opt,name=fetching,proto3" json:"fetching,omitempty"`                                                 // its launch has had to wait for its image, its volumes or its host
 	StartedUnixSeconds uint64                 `protobuf:"varint,244,opt,name=started_unix_seconds,json=startedUnixSeconds,proto3" json:"started_unix_seconds,omitempty"` // of the present or last run; 0 while it is being launched, and if that has failed
+	Edit               uint64                 `protobuf:"fixed64,245,opt,name=edit,proto3" json:"edit,omitempty"`                                                        // workload.Spec.EditID of the files that it has, or will start with
+	EditError          string                 `protobuf:"bytes,246,opt,name=edit_error,json=editError,proto3" json:"edit_error,omitempty"`                               // why it does not have the files of the last Start; one line
+	TakesNoEdits       bool                   `protobuf:"varint,247,opt,name=takes_no_edits,json=takesNoEdits,proto3" json:"takes_no_edits,omitempty"`                   // an earlier version has started its container
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -3054,6 +3066,27 @@ func (x *Instance) GetStartedUnixSeconds() uint64 {
 		return x.StartedUnixSeconds
 	}
 	return 0
+}
+
+func (x *Instance) GetEdit() uint64 {
+	if x != nil {
+		return x.Edit
+	}
+	return 0
+}
+
+func (x *Instance) GetEditError() string {
+	if x != nil {
+		return x.EditError
+	}
+	return ""
+}
+
+func (x *Instance) GetTakesNoEdits() bool {
+	if x != nil {
+		return x.TakesNoEdits
+	}
+	return false
 }
 
 // Listing closes the list that follows Hello or List: instances not named do not exist.
@@ -3323,7 +3356,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x05avoid\x18\x05 \x03(\x06R\x05avoid\":\n" +
 	"\bAttached\x12\x18\n" +
 	"\achannel\x18\x01 \x01(\x04R\achannel\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\xc6\x04\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\xe8\x04\n" +
 	"\x05Hello\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\x12\x16\n" +
 	"\x06helper\x18\x02 \x01(\tR\x06helper\x12\x1a\n" +
@@ -3344,7 +3377,9 @@ const file_runner_proto_rawDesc = "" +
 	"\taddresses\x18\x99\x01 \x03(\tR\taddresses\x12\x17\n" +
 	"\x06shares\x18\xa0\x01 \x03(\tR\x06shares\x12$\n" +
 	"\rcluster_ports\x18\xe6\x01 \x01(\bR\fclusterPorts\x12+\n" +
-	"\x06alarms\x18\xf0\x01 \x03(\v2\x12.colloid.ipc.AlarmR\x06alarms\"\x8f\x01\n" +
+	"\x06alarms\x18\xf0\x01 \x03(\v2\x12.colloid.ipc.AlarmR\x06alarms\x12 \n" +
+	"\vtakes_edits\x18\xf1\x01 \x01(\bR\n" +
+	"takesEdits\"\x8f\x01\n" +
 	"\x05Alarm\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x1a\n" +
 	"\bcritical\x18\x02 \x01(\bR\bcritical\x12\x12\n" +
@@ -3360,7 +3395,7 @@ const file_runner_proto_rawDesc = "" +
 	"\tpublished\x18\x03 \x01(\x04R\tpublished\"5\n" +
 	"\x05Range\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xfd\x04\n" +
+	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xd9\x05\n" +
 	"\bInstance\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x120\n" +
@@ -3383,7 +3418,11 @@ const file_runner_proto_rawDesc = "" +
 	"\x11awaits_withdrawal\x18\xf1\x01 \x01(\bR\x10awaitsWithdrawal\x12/\n" +
 	"\x13image_start_seconds\x18\xf2\x01 \x01(\rR\x11imageStartSeconds\x12\x1b\n" +
 	"\bfetching\x18\xf3\x01 \x01(\bR\bfetching\x121\n" +
-	"\x14started_unix_seconds\x18\xf4\x01 \x01(\x04R\x12startedUnixSeconds\"\x1f\n" +
+	"\x14started_unix_seconds\x18\xf4\x01 \x01(\x04R\x12startedUnixSeconds\x12\x13\n" +
+	"\x04edit\x18\xf5\x01 \x01(\x06R\x04edit\x12\x1e\n" +
+	"\n" +
+	"edit_error\x18\xf6\x01 \x01(\tR\teditError\x12%\n" +
+	"\x0etakes_no_edits\x18\xf7\x01 \x01(\bR\ftakesNoEdits\"\x1f\n" +
 	"\aListing\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"7\n" +
 	"\rStartFragment\x12\x12\n" +

@@ -62,7 +62,7 @@ var shownFields = map[string]string{
 
 	"api.Release":     "Project ID Number Time Operator Commit Summary RollbackTo Outcome Revisions RestorePlan",
 	"api.Revision":    "Key Spec Statement Skipped",
-	"api.KeptSecrets": "Digest Rotated Changes Launch",
+	"api.KeptSecrets": "Digest Rotated Changes Launch IsEdit",
 
 	"trust.View":      "Store Cell CellKey Isolated Skewed Settled Keys",
 	"trust.Store":     "Pinned Root Cluster Epoch Heads History",

@@ -35,6 +35,8 @@ const (
 	FlagDiskFull = 1 << 14
 	// FlagLowMTU marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
 	FlagLowMTU = 1 << 15
+	// FlagEdits marks a cell whose daemons know edits. An older one would replace the instances of an edited workload.
+	FlagEdits = 1 << 16
 	// FlagRestarting marks a cell that has announced the restart of a daemon.
 	FlagRestarting = 1 << 23
 	// RestartCountMask selects a wrapping count of announced restarts, which tells one announcement from the next.

@@ -85,6 +85,10 @@ type EndpointInstance struct {
 	Fetch    Fetch  // zero unless its image or module is being fetched
 	Deadline uint64 // when its rollout fails unless it is ready, in Unix seconds; 0 unless its health check fails
 	Started  uint32 // when its process last started, in Unix seconds; 0 during a launch, and after one that has failed
+
+	// These are for the sender of an edit, which waits until the containers have its files.
+	Edit         uint64 // workload.Spec.EditID of the files that the instance has
+	TakesNoEdits bool   // an earlier version has started its container
 }
 
 // Fetch is the progress of an image or module, in bytes.
@@ -129,11 +133,12 @@ const (
 	tagAddress   = 2
 	tagInstance  = 3
 	tagCell      = 4
-	tagWhy       = 5 // index of an instance, and its reason
-	tagMorePorts = 6 // index of an instance, and the continuation of its lists
-	tagStops     = 7 // index of an instance, and its count of stops
-	tagWait      = 8 // index of an instance, its Fetch and its Deadline
-	tagStarted   = 9 // index of an instance, and its Started
+	tagWhy       = 5  // index of an instance, and its reason
+	tagMorePorts = 6  // index of an instance, and the continuation of its lists
+	tagStops     = 7  // index of an instance, and its count of stops
+	tagWait      = 8  // index of an instance, its Fetch and its Deadline
+	tagStarted   = 9  // index of an instance, and its Started
+	tagEdit      = 10 // index of an instance, and its Edit
 
 	endpointSingle tags = 1<<tagAddress | 1<<tagCell
 
@@ -143,10 +148,10 @@ const (
 	listMax = 16
 )
 
-func (i *EndpointInstance) flags() [15]*bool {
+func (i *EndpointInstance) flags() [16]*bool {
 	return [...]*bool{
 		&i.Current, &i.Proven, &i.Replaces, &i.Prepared, &i.Overdue, &i.Passed, &i.Finished, &i.Fetching, &i.Lapsed, &i.Removed,
-		&i.Tentative, &i.MustStay, &i.Failed, &i.Recovering, &i.Finishing,
+		&i.Tentative, &i.MustStay, &i.Failed, &i.Recovering, &i.Finishing, &i.TakesNoEdits,
 	}
 }
 
@@ -172,6 +177,14 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 	if e.Cell != 0 {
 		dst = appendTLV64(dst, tagCell, uint64(e.Cell))
 	}
+
+	var edits []byte // they have the last tag, and are never left out
+	for i := range instances {
+		if edit := instances[i].Edit; edit != 0 {
+			edits = appendTLV(edits, tagEdit, binary.BigEndian.AppendUint64([]byte{byte(i)}, edit))
+		}
+	}
+	start -= len(edits)
 
 	// No decision reads the counts and reasons, so they do not make the value a large one.
 	var counts []byte // they have a later tag, but get their room first
@@ -214,7 +227,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 			dst = instances[n].appendWait(dst, n)
 		}
 	}
-	return append(dst, starts...)
+	return append(append(dst, starts...), edits...)
 }
 
 func (i *EndpointInstance) waitFields() [4]*uint64 {
@@ -308,6 +321,8 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 			e.Instances[field[0]].Stops = binary.BigEndian.Uint16(field[1:])
 		case tagStarted:
 			return e.addStart(field)
+		case tagEdit:
+			return e.addEdit(field)
 		case tagWait:
 			return e.addWait(field)
 		case tagMorePorts:
@@ -331,6 +346,14 @@ func (e *CellEndpoint) addStart(field []byte) error {
 		return errTLV
 	}
 	e.Instances[field[0]].Started = binary.BigEndian.Uint32(field[1:])
+	return nil
+}
+
+func (e *CellEndpoint) addEdit(field []byte) error {
+	if len(field) != 9 || int(field[0]) >= len(e.Instances) {
+		return errTLV
+	}
+	e.Instances[field[0]].Edit = binary.BigEndian.Uint64(field[1:])
 	return nil
 }
 

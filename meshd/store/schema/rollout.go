@@ -14,6 +14,9 @@ const (
 	RolloutFailed = "verdict"
 	// RolloutGood holds the last spec that passed its probation in every placed replica. The highest dot wins.
 	RolloutGood = "good"
+	// RolloutSuperseded holds the spec that the latest edit has replaced. A deploy that followed at once may have named it for
+	// its rollback.
+	RolloutSuperseded = "superseded"
 	// RolloutRevisions holds the digests of previous revisions, newest first. Concurrent values are merged.
 	RolloutRevisions = "past"
 	// RolloutMarks holds the outcomes of previous revisions. The highest dot wins.

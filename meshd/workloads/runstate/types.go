@@ -71,6 +71,13 @@ type Actual struct {
 	AwaitsWithdrawal bool
 	// ImageStartTime is how long the image's health check, if that is in force, lets the instance take to start.
 	ImageStartTime time.Duration
+
+	// Edit is the workload.Spec.EditID of the files that the instance has, or will start with.
+	Edit uint64
+	// EditError says why those are not the files of the last start command.
+	EditError string
+	// TakesNoEdits is set if an earlier version has started the container.
+	TakesNoEdits bool
 }
 
 // IsFetching reports whether the instance waits for its image, or for something else that its process needs.
