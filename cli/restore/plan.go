@@ -32,6 +32,7 @@ func (d Definition) desired() (plan.Desired, error) {
 	result := plan.Desired{Key: d.Key, Place: "the backup", Origin: plan.FromBackup}
 	result.Spec, result.Launch = workload.Split(d.Spec)
 	result.Spec.EnvironmentDigest = [32]byte{}
+	result.Spec.Edit = workload.Edit{} // the backup has only the edited files, which become those of the release
 	environment := d.Environment
 	environment.Launch = result.Launch
 	var err error

@@ -83,6 +83,7 @@ func (a *archive) entry(view *workloadView, instance *schema.EndpointInstance) (
 	copied.Pod, copied.Ports, copied.Holds = netip.Addr{}, nil, schema.Resources{}
 	copied.Fetch = schema.Fetch{}
 	copied.Deadline = 0
+	copied.Edit, copied.TakesNoEdits = 0, false
 
 	// If the instance was adopted from a deleted workload of this name, the copy must not count as stale.
 	copied.Since = max(copied.Since, a.views.rollout(view).born)

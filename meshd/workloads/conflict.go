@@ -106,6 +106,7 @@ func (h *history) sweep(view *workloadView) {
 	}
 
 	h.expireCrashMarks(view)
+	h.expireSuperseded(view)
 	if len(rollout.moves) > 0 && !h.isMoving(view) {
 		h.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), nil)
 	}
@@ -129,7 +130,8 @@ func (o *Orchestrator) sweepOrphans() {
 			if isResult && !o.host.Self().Authoritative {
 				continue
 			}
-			if isResult || strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutMoves || field == schema.RolloutAttended {
+			isSpec := strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutSuperseded
+			if isResult || isSpec || field == schema.RolloutMoves || field == schema.RolloutAttended {
 				orphans = append(orphans, schema.RolloutKey(name, field))
 			}
 		}

@@ -3,7 +3,6 @@ package workloads
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -56,7 +55,15 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 		return
 	}
 
-	s.bodies.Put(blobs.ID{Workload: name, Digest: digest}, sealed, func(soleCopy bool, err error) {
+	id := blobs.ID{Workload: name, Digest: digest}
+	if request.IsEdit {
+		if err := s.bodies.CheckEditQuota(id, len(sealed)); err != nil {
+			reply(controller.Failure(api.ErrorQuota, err.Error()))
+			return
+		}
+	}
+
+	s.bodies.Put(id, sealed, func(soleCopy bool, err error) {
 		if err != nil {
 			done = s.host.WriteFailure(request.Key, err)
 		} else if soleCopy {
@@ -94,11 +101,8 @@ func (s *secrets) complete(request api.EnvironmentRequest) ([]byte, error) {
 				"replace it with secret and file lines")
 		}
 
-		// A new file or directory takes the place of all that the base has there.
-		kept := slices.DeleteFunc(base.Files, func(old workload.File) bool {
-			return slices.ContainsFunc(e.Files, func(f workload.File) bool { return workload.IsWithin(old.Path, f.Path) })
-		})
-		e.Variables, e.Files = append(e.Variables, base.Variables...), append(e.Files, kept...)
+		base.Replace(e.Files)
+		e.Variables, e.Files = append(e.Variables, base.Variables...), base.Files
 	}
 
 	if e.IsEmpty() {

@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -62,6 +63,8 @@ type localInstance struct {
 
 	fetch          schema.Fetch // as last seen
 	fetchPublished clock.Instant
+
+	lacksEditSince clock.Instant // or 0
 
 	probation  probation.Timer
 	failedAt   clock.Instant // when it last exited with an error
@@ -166,10 +169,14 @@ func (sv *supervisor) noteActual(actual runstate.Actual) *workloadView {
 
 // setReport stores runnerd's latest report about the instance, and ends the command that it answers.
 func (l *localInstance) setReport(actual runstate.Actual) {
-	if !l.reported { // the spec of an instance never changes, so it is decoded once
+	isEdited := l.reported && !bytes.Equal(actual.Spec, l.actual.Spec) // nothing else changes the spec of an instance
+	if !l.reported || isEdited {
 		if spec, err := workload.Decode(actual.Spec); err == nil {
 			l.spec = spec
 		}
+	}
+	if isEdited || (l.actual.NeedsEnvironment && !actual.NeedsEnvironment) { // the next edit need not wait
+		l.asked = 0
 	}
 
 	// Any report answers a start, but only Gone answers a stop.
@@ -285,6 +292,7 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 		decide.Vanish(record)
 		record.Ports, record.Pod, record.Fetching, record.Restarts = nil, netip.Addr{}, false, 0
 		record.Started = 0
+		record.Edit, record.TakesNoEdits = 0, false
 		record.Recovering = false
 		if !record.Finished {
 			record.Reason = ""
@@ -299,6 +307,7 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 
 	sv.followRecovery(view, record, l)
 	sv.followFetch(view, record, l)
+	sv.followEdit(view, record, l)
 	sv.runTimers(view, record, l)
 }
 
@@ -390,6 +399,7 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 	record.Holds = schema.ResourcesOf(l.spec).On(flags)
 	record.Restarts = uint16(min(actual.Restarts, math.MaxUint16))
 	record.Started = actual.Started
+	record.Edit, record.TakesNoEdits = actual.Edit, actual.TakesNoEdits
 	if state != schema.EndpointStopping {
 		record.ExitCode = actual.ExitCode
 	}
@@ -485,6 +495,8 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action ru
 		return action, false // the disk and the peers must learn of its revision first; see writeAhead
 	case l.starting && sv.makeRoom(view, l):
 		action.Kind, action.Spec = runstate.Start, l.raw
+	case sv.hasEditFor(view, l):
+		action.Kind, action.Spec = runstate.Start, view.raw
 	case l.exists() && l.actual.NeedsEnvironment && view.spec != nil:
 		// runnerd keeps secrets only in memory, and needs them again before it can restart the instance. It does not
 		// get those of a deleted or unreadable workload.

@@ -8,6 +8,7 @@
 //     Each change enters its workload in the queue.
 //   - This cell's instances: runner, local, supervision, environment, stops and denial.
 //   - Updates and their failures: rollout, failures, crashes and gaps.
+//   - Files that change in running containers: edits and edit_sender.
 //   - Jobs and dependencies: jobs and schedule.
 //   - Moves between hosts: affinity, evacuation, handover, rebalance, rebalance_projects and returns.
 //   - Replicas with volumes: volumes, ownership, tenancy, archive and restore.
@@ -80,6 +81,7 @@ type Orchestrator struct {
 	reporter   reporter
 	ownership  ownership
 	specs      specs
+	edits      edits
 }
 
 // New returns an orchestrator. Pass its Registration to the cell.
@@ -142,6 +144,8 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 		localCell: local, runner: &o.runner, views: &o.views, cells: &o.cells, supervisor: &o.supervisor,
 	}
 
+	o.edits = edits{localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, rollouts: &o.rollouts}
+
 	// These two combine the others, for a decision and for status.
 	o.reconciler = reconciler{
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets, specs: &o.specs,
@@ -171,6 +175,8 @@ func (o *Orchestrator) Registration() controller.Registration {
 			api.CodeDigestKey:     o.secrets.digestKeyCommand,
 			api.CodeAttendRestore: o.attendCommand,
 			api.CodeNotePull:      o.notePullCommand,
+			api.CodeEditState:     o.edits.stateCommand,
+			api.CodeNoteEdits:     o.edits.noteCommand,
 			api.CodeRebalance:     o.rebalancer.rebalanceCommand,
 			api.CodeExplain:       func(key []byte, reply func(controller.Response)) { reply(o.reporter.explainReply(string(key))) },
 		},
@@ -203,6 +209,7 @@ func (o *Orchestrator) Reset() {
 	o.prefetches.reset()
 	o.evacuation.reset()
 	o.cells.reset()
+	o.edits.agreement = agreement{}
 
 	o.runner.exited = make(map[runstate.InstanceID]struct{})
 
@@ -229,7 +236,10 @@ func (o *Orchestrator) KeyChanged(family schema.FamilyID, name []byte) {
 }
 
 // ClusterChanged implements controller.Controller.
-func (o *Orchestrator) ClusterChanged() { o.cells.invalidate() }
+func (o *Orchestrator) ClusterChanged() {
+	o.cells.invalidate()
+	o.edits.agreement.update(o.host)
+}
 
 // Tick implements controller.Controller.
 func (o *Orchestrator) Tick() {
@@ -265,6 +275,7 @@ func (o *Orchestrator) Sweep() {
 
 	o.returns.due = o.host.Now()
 	o.sweepOrphans()
+	o.edits.agreement.update(o.host)
 	o.cells.sweepCells()
 }
 

@@ -92,6 +92,7 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 
 	view.plan.Steps = nil
 	rc.archive.keepRemovals(view)
+	rc.secrets.keepEdits(view)
 	rc.supervisor.publishRecords(view)
 	rc.failures.observeOutage(view)
 	rc.jobs.updateProgress(view)

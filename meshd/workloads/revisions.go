@@ -144,6 +144,12 @@ func (h *history) remember(key string, before, after []byte, outcome schema.Outc
 		return
 	}
 
+	// Edits would soon push all revisions out of the history.
+	if isEdit(spec, after) {
+		h.host.Publish(schema.RolloutKey(name, schema.RolloutSuperseded), before)
+		return
+	}
+
 	digest := spec.Digest()
 	past := h.revisionsOf(name)
 	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })

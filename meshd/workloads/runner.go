@@ -192,4 +192,5 @@ type HelperHello struct {
 	Degradations   []string
 	Alarms         []api.Alarm // shown in status
 	ConnectionTime clock.Instant
+	RefusesEdits   bool // it is of an earlier version
 }

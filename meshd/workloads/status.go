@@ -103,6 +103,8 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 		r.workloadAlarms(&status.Workloads[i], func(alarm api.Alarm) { status.Raise(alarm.Everywhere()) })
 		r.leftFilesAlarms(view, status.Raise)
 		r.crashAlarm(view, status.Raise)
+		r.editAlarms(view, status.Raise)
+		r.unsentAlarms(view, status.Raise)
 	}
 }
 

@@ -29,6 +29,9 @@ func (o *Orchestrator) validate(key string, value []byte) error {
 	if err := o.validateAvoid(key, spec); err != nil {
 		return err
 	}
+	if err := o.validateEdit(key, spec); err != nil {
+		return err
+	}
 	if err := o.validateEdge(key, spec); err != nil {
 		return err
 	}

@@ -180,6 +180,8 @@ var levels = map[api.Code]level{
 	api.CodeKeepSecrets:   levelWrite,
 	api.CodeAttendRestore: levelWrite,
 	api.CodeNotePull:      levelWrite,
+	api.CodeEditState:     levelRead,
+	api.CodeNoteEdits:     levelWrite,
 	api.CodeRestorePlan:   levelRead,
 
 	api.CodeBackupSync:        levelWrite,

@@ -29,6 +29,8 @@ const (
 	// SizeMax bounds one encrypted body, in bytes.
 	SizeMax = workload.EnvironmentSizeMax + 64
 
+	// smallEditMax is the size in bytes up to which an edit needs no more room than any other body.
+	smallEditMax = 1 << 20
 	// grace protects a body that was stored before its spec.
 	grace = 10 * time.Minute
 	// alarmAfter is how long the body of a current revision may be missing before status reports it.
@@ -194,6 +196,23 @@ func (s *Store) fits(size int) bool {
 	return live <= Quota && all <= 2*Quota
 }
 
+// CheckEditQuota is like the check of Put, for the body of an edit. A large source that keeps changing leaves a body in its grace
+// period each time, and those must not use up the room for deploys and for small edits, such as a renewed certificate.
+func (s *Store) CheckEditQuota(id ID, size int) error {
+	if s.Has(id) {
+		return nil
+	}
+
+	all := size
+	for _, e := range s.entries {
+		all += len(e.sealed)
+	}
+	if !s.fits(size) || (size > smallEditMax && all > Quota) {
+		return ErrQuota
+	}
+	return s.CheckDeployQuota(id, size)
+}
+
 // CheckDeployQuota returns ErrDeployQuota if a new body would give the names of a deploy key more than half of Quota.
 func (s *Store) CheckDeployQuota(id ID, size int) error {
 	const sizeMin = 16 << 10 // bounds the number of bodies, and with it the keys of releases
@@ -224,40 +243,44 @@ func (s *Store) referenced() map[ID]bool {
 	return set
 }
 
-// referenceOf returns the body that a key's value names, if any.
-func referenceOf(name, value []byte) (ID, bool) {
+// referencesOf returns the bodies that a key's value names. Only the first is needed to run a workload.
+func referencesOf(name, value []byte) (ids []ID) {
 	if schema.FamilyOf(name).ID == schema.FamilyEdge {
-		digest, ok := schema.EdgeSecret(name, value)
-		return ID{schema.EdgeSecretOwner, digest}, ok
+		if digest, ok := schema.EdgeSecret(name, value); ok {
+			return []ID{{schema.EdgeSecretOwner, digest}}
+		}
+		return nil
 	}
 
 	// A rollout key has further parts after the workload's name.
 	owner, _, _ := strings.Cut(schema.WorkloadName(string(name)), ".")
 	spec, err := workload.Decode(value)
-	if err != nil {
-		return ID{}, false
+	if err != nil || !schema.ValidWorkloadName(owner) {
+		return nil
 	}
 
-	return ID{owner, spec.EnvironmentDigest}, spec.EnvironmentDigest != [32]byte{} && schema.ValidWorkloadName(owner)
+	for _, digest := range spec.Environments() {
+		ids = append(ids, ID{owner, digest})
+	}
+	return ids
 }
 
 // KeyChanged implements controller.Controller. It records the bodies that the key's concurrent values name, and
 // schedules a fetch of those that are missing.
 func (s *Store) KeyChanged(_ schema.FamilyID, name []byte) {
-	key := string(name)
-	delete(s.references, key)
+	// The files from before an edit have a key of their own, because their absence is no reason for an alarm.
+	keys := [...]string{string(name), "release of " + string(name)}
+	delete(s.references, keys[0])
+	delete(s.references, keys[1])
 	register, found := s.host.Store().Get(name)
 	if !found {
 		return
 	}
 
 	for dot, value, rest, ok := wire.NextEntry(register.Entries()); ok; dot, value, rest, ok = wire.NextEntry(rest) {
-		id, named := referenceOf(name, value)
-		if !named {
-			continue
+		for n, id := range referencesOf(name, value) {
+			s.addReference(keys[n], id, dot.Actor)
 		}
-
-		s.addReference(key, id, dot.Actor)
 	}
 }
 

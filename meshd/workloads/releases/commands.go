@@ -150,7 +150,9 @@ func (c *Controller) keepSecrets(payload []byte, reply func(controller.Response)
 		return
 	}
 
+	original := workload.Environment{Variables: slices.Clone(old.Variables), Files: slices.Clone(old.Files), Launch: old.Launch}
 	kept := api.KeptSecrets{Digest: request.Old, Launch: old.Launch, Rotated: old.KeepSecrets(present)}
+	kept.IsEdit = old.CheckEdit(&original) == nil
 	kept.Changes = workload.DiffEnvironments(present, old)
 	if len(kept.Rotated) == 0 {
 		reply(controller.JSON(kept))

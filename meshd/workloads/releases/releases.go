@@ -149,8 +149,8 @@ func (c *Controller) load(r *release) bool {
 		}
 
 		r.images = append(r.images, spec.ImageDigest)
-		if spec.EnvironmentDigest != [32]byte{} {
-			ids = append(ids, blobs.ID{Workload: schema.WorkloadName(revision.Key), Digest: spec.EnvironmentDigest})
+		for _, digest := range spec.Environments() {
+			ids = append(ids, blobs.ID{Workload: schema.WorkloadName(revision.Key), Digest: digest})
 		}
 	}
 

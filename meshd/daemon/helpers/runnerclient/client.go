@@ -260,7 +260,7 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 
 	return workloads.HelperHello{
 		Software: hello.Software, Flags: flags, Degradations: hello.Degradations, Alarms: alarms,
-		Capacity: capacityOf(hello),
+		Capacity: capacityOf(hello), RefusesEdits: !hello.TakesEdits,
 	}
 }
 
@@ -300,6 +300,7 @@ func actualOf(instance *runnerpb.Instance) (runstate.Actual, error) {
 		State:   runstate.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment, AwaitsData: instance.AwaitsData,
 		AwaitsWithdrawal: instance.AwaitsWithdrawal, ImageStartTime: time.Duration(instance.ImageStartSeconds) * time.Second,
 		Fetching: instance.Fetching,
+		Edit:     instance.Edit, EditError: instance.EditError, TakesNoEdits: instance.TakesNoEdits,
 	}
 
 	actual.Address, actual.AddressIPv6 = ownAddress(instance.Address), ownAddress(instance.AddressIpv6)
