@@ -150,6 +150,9 @@ func (p *printer) operator(o Operator) {
 	printEach(p, "prefix", o.Prefixes)
 	printEach(p, "host", o.Hosts)
 	printEach(p, "port", o.Ports)
+	if o.Proxy {
+		p.line("proxy true")
+	}
 	printEach(p, "vip", o.VIPs)
 	printEach(p, "copy", o.Copies)
 	p.optional("max_memory", o.MaxMemory.String())

@@ -202,6 +202,9 @@ func (o *Operator) parseSetting(s syntax.Statement, words []string) error {
 		port, err := strconv.ParseUint(words[0], 10, 16)
 		o.Ports = append(o.Ports, uint16(port))
 		return err
+	case isLine(s, "proxy", 1) && (words[0] == "true" || words[0] == "false"):
+		o.Proxy = words[0] == "true"
+		return nil
 	case isLine(s, "vip", 1):
 		address, err := netip.ParseAddr(words[0])
 		o.VIPs = append(o.VIPs, address.Unmap().WithZone(""))
@@ -212,7 +215,8 @@ func (o *Operator) parseSetting(s syntax.Statement, words []string) error {
 		return err
 	}
 
-	return errors.New("expected role, prefix, host, port, vip, copy, max_memory or max_volume_size with one value, or ssh_key TYPE KEY")
+	return errors.New("expected role, prefix, host, port, vip, copy, max_memory or max_volume_size with one value, " +
+		"proxy true, or ssh_key TYPE KEY")
 }
 
 func checkPolicyName(name string) error {

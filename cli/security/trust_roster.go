@@ -495,6 +495,7 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 	add.Flags().Var(&o.MaxMemory, "max-memory", "maximum and default memory limit of a deploy key's workloads, such as 1gb")
 	add.Flags().Var(&o.MaxVolumeSize, "max-volume-size", "maximum and default size of a deploy key's volumes, which must then be synchronous")
 	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
+	add.Flags().BoolVar(&o.Proxy, "proxy", false, "let a deploy key run a proxy, on those of the ports 80 and 443 that --port names")
 	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
 	return add
 }

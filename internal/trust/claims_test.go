@@ -76,6 +76,27 @@ func TestDeployKeyTakesNoMoreThanItsShare(t *testing.T) {
 	}
 }
 
+func TestAProxyNeedsItsGrantAndItsPorts(t *testing.T) {
+	plain := Operator{Name: "ci", Role: RoleDeploy, Prefixes: []string{"ci-"}, Ports: []uint16{80}}
+	proxy := plain
+	proxy.Proxy = true
+	if !proxy.Extends(plain) || plain.Extends(proxy) {
+		t.Error("only gaining the grant keeps all statements valid")
+	}
+
+	for settings, isAllowed := range map[string]bool{"port 80:80": true, "port 443:443": false} {
+		blocks, err := workload.Parse("test", []byte("spread ci-app { image a; "+settings+" }"))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		value, _ := workload.Encode(blocks[0].Spec)
+		if err := proxy.MayDeploy(blocks[0].Key(), value); (err == nil) != isAllowed {
+			t.Errorf("%s: got %v", settings, err)
+		}
+	}
+}
+
 func TestDeployKeyGetsNoVisitorsOfOthers(t *testing.T) {
 	ci := Operator{Name: "ci", Role: RoleDeploy, Prefixes: []string{"ci-"}, Hosts: []string{"ci.test"}, Ports: []uint16{80, 443}}
 	for settings, isAllowed := range map[string]bool{

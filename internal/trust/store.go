@@ -35,6 +35,10 @@ type Operator struct {
 	Copies   []string     `json:"copies,omitempty"`  // projects whose data it may copy into its own
 	Address  string       `json:"address,omitempty"` // of a control plane member
 
+	// Proxy lets a deploy key publish those of the ports 80 and 443 that it has on all addresses. It then gets the visitors of
+	// every host name without a route.
+	Proxy bool `json:"proxy,omitempty"`
+
 	// These are the largest memory limit and volume size of a deploy key's workloads, or 0 for any.
 	MaxMemory     workload.Mebibytes `json:"max_memory_mib,omitempty"`
 	MaxVolumeSize workload.Mebibytes `json:"max_volume_size_mib,omitempty"`
@@ -69,7 +73,8 @@ func (o Operator) Extends(earlier Operator) bool {
 	}
 
 	hasNames := containsAll(o.Prefixes, earlier.Prefixes) && containsAll(o.Hosts, earlier.Hosts)
-	return hasNames && containsAll(o.Ports, earlier.Ports) && containsAll(o.VIPs, earlier.VIPs)
+	hasPorts := containsAll(o.Ports, earlier.Ports) && (o.Proxy || !earlier.Proxy)
+	return hasNames && hasPorts && containsAll(o.VIPs, earlier.VIPs)
 }
 
 func containsAll[E comparable](all, some []E) bool {
@@ -238,9 +243,9 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 		return fmt.Errorf("operator %s may not use the host's network: an admin must apply this workload", o.Name)
 	}
 
-	if spec.IsProxy() {
+	if spec.IsProxy() && !o.Proxy {
 		return fmt.Errorf("operator %s may not publish port 80 or 443, which would get the visitors of all host names without a route\n"+
-			"  Use an ingress route, or have an admin apply this workload.", o.Name)
+			"  Use an ingress route, have an admin apply this workload, or allow it with `colloid trust add --proxy`.", o.Name)
 	}
 
 	for _, port := range spec.EachPort() {
@@ -365,6 +370,9 @@ func (o Operator) Grants() []string {
 	grants := slices.Clone(o.Hosts)
 	for _, port := range o.Ports {
 		grants = append(grants, fmt.Sprint(":", port))
+	}
+	if o.Proxy {
+		grants = append(grants, "proxy")
 	}
 	for _, address := range o.VIPs {
 		grants = append(grants, address.String())
