@@ -24,8 +24,11 @@ func TestAContainersNameMeansOneContainer(t *testing.T) {
 	h := newHabits(t, "container_name: album_db, depends_on: [web]").reportingStops()
 	h.expect("restart album_db", exit.OK, "shop-db")
 	h.expect("stop album_db shop-web-1", exit.OK, "shop-db stopping", "shop-web stopping")
-	h.expect("start album_db", exit.Usage, "would wait for shop-web")
-	h.expect("start album_db shop-web-1", exit.OK)
+	h.expect("start album_db", exit.OK, "shop-db starting", "shop-db waits for shop-web")
+	if h.hosts.Held("spread.shop-web").Replicas != 0 {
+		t.Error("the dependency has started too")
+	}
+	h.expect("start shop-web-1", exit.OK, "shop-web starting")
 
 	h.expect("down", exit.OK)
 	h.expect("start shop-web-1", exit.Failed, "no container exists")

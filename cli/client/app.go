@@ -34,6 +34,8 @@ type Environment struct {
 	Variable func(string) string // os.Getenv
 	Root     bool                // effective user is root
 	Dialect  Dialect
+	// AutomaticUntil is set if systemd has called docker by itself, as at a boot. The command waits no longer than this.
+	AutomaticUntil time.Time
 	// Abandon exits the process while Main is still running, like os.Exit. If nil, Main always waits for the command.
 	Abandon func(status int)
 	// Relay, if set, connects to the relay of a host in place of ssh.

@@ -16,7 +16,7 @@ import (
 // RootKeyDefault is the file of a root key, unless --root-key names another.
 const RootKeyDefault = "colloid-root.key"
 
-// consentsName is the file, in the configuration directory, that maps each project to the paths outside it that it may use.
+// consentsName is the file, in the directory of records, that maps each project to the paths outside it that it may use.
 const consentsName = "consents.json"
 
 // Consent says how the operator allows a project to use paths outside it.
@@ -107,10 +107,17 @@ func (a *App) obtainConsent(root, path string, consent Consent) error {
 	return nil
 }
 
+func (a *App) consentsPath() (string, error) {
+	if directory := a.recordDirectory(); directory != "" {
+		return filepath.Join(directory, consentsName), nil
+	}
+	return a.PrivatePath(consentsName) // it explains the failure
+}
+
 // readConsents treats a missing or corrupt file as an empty one, which only repeats the questions.
 func (a *App) readConsents() map[string][]string {
 	var consents map[string][]string
-	path, _ := a.PrivatePath(consentsName)
+	path, _ := a.consentsPath()
 	text, _ := os.ReadFile(path)
 	if json.Unmarshal(text, &consents) != nil || consents == nil {
 		return map[string][]string{}
@@ -119,7 +126,7 @@ func (a *App) readConsents() map[string][]string {
 }
 
 func (a *App) saveConsents() error {
-	path, err := a.PrivatePath(consentsName)
+	path, err := a.consentsPath()
 	if err != nil {
 		return err
 	}

@@ -57,8 +57,16 @@ func (a *App) CheckNewKeyPath(path string) error {
 	return exit.WithLine(err, "name a file outside that tree, such as "+filepath.Join(cmp.Or(own, "~"), filepath.Base(path)))
 }
 
-// OperatorKey reads the key file. It fails if other users can read the file.
+// OperatorKey returns the key with which the command signs: the operator's own, or the link's key if root has none.
 func OperatorKey(a *App) (ed25519.PrivateKey, error) {
+	if a.usesLinkKey() {
+		return a.linkKey()
+	}
+	return OwnKey(a)
+}
+
+// OwnKey reads the file of [OperatorKeyFile]. It fails if other users can read the file.
+func OwnKey(a *App) (ed25519.PrivateKey, error) {
 	path, err := OperatorKeyFile(a)
 	if err != nil {
 		return nil, err

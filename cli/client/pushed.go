@@ -60,13 +60,21 @@ func RecordOfMove(spec *workload.Spec) *PushedImage {
 	return record
 }
 
+// pushedName is the directory that has the [PushedImages] of all clusters.
+const pushedName = "pushed"
+
 // PushedImages is the directory with the records of one cluster. It is empty if there is no place for them.
 type PushedImages string
 
 // PushedImages returns the records of the selected cluster.
 func (a *App) PushedImages() PushedImages {
-	if a.pushed != "" || a.configDirectory() == "" {
+	if a.pushed != "" {
 		return a.pushed
+	}
+
+	directory := a.recordDirectory()
+	if directory == "" {
+		return ""
 	}
 
 	s, err := a.Dial()
@@ -82,7 +90,7 @@ func (a *App) PushedImages() PushedImages {
 		return ""
 	}
 
-	a.pushed = PushedImages(filepath.Join(a.configDirectory(), "pushed", "cluster-"+url.QueryEscape(status.Cell.Cluster)))
+	a.pushed = PushedImages(filepath.Join(directory, pushedName, "cluster-"+url.QueryEscape(status.Cell.Cluster)))
 	return a.pushed
 }
 

@@ -133,3 +133,27 @@ func (p *Project) list(model *types.Project, kind string) (names []string) {
 	}
 	return sorted(model.Services)
 }
+
+// DockerNetworks returns Docker's names for the networks that the enabled services join, sorted.
+func (p *Project) DockerNetworks() (names []string) {
+	for _, s := range p.model.Services {
+		for key := range s.Networks {
+			names = append(names, p.model.Networks[key].Name)
+		}
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// DefiningFiles returns the paths of the Compose files, and of the files with variables and labels.
+func (p *Project) DefiningFiles() []string {
+	files := slices.Clone(p.inputs)
+	for _, s := range p.model.Services {
+		files = append(files, s.LabelFiles...)
+		for _, file := range s.EnvFiles {
+			files = append(files, file.Path)
+		}
+	}
+	return files
+}

@@ -25,6 +25,8 @@ type Goal struct {
 	Accepted accept.Set
 	// Resolves is the digest of the concurrent values that the operator has seen, and that the goal's one workload replaces.
 	Resolves string
+	// MayWait has the keys of the workloads that may start although a dependency is stopped. They run once that does.
+	MayWait []string
 	// RestoresData says that the workloads return together with their data.
 	RestoresData bool
 	// DeletesData says that the volumes of the deleted workloads are deleted next.

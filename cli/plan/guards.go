@@ -65,6 +65,7 @@ var guards = []guard{
 	{code: CodeGroupPort, level: LevelRefuse, concerns: isRedefined, check: checkGroupPorts},
 	{code: CodePortTaken, level: LevelRefuse, concerns: addsPort, check: checkPorts},
 	{code: CodeMixedVersions, level: LevelRefuse, concerns: isRedefined, check: checkHostsCanRead, sparesRestores: true},
+	{code: CodeMixedVersions, level: LevelRefuse, concerns: isWritten, check: checkHostsAcceptProxy},
 
 	// A restore lists the routes that it opens, and asks.
 	{code: CodeGuardLost, level: LevelRefuse, concerns: isRedefined, check: checkReturningRoutes, accept: accept.OpenPorts, sparesRestores: true},
@@ -237,6 +238,7 @@ func checkCanStart(j *judge, st *Step) (messages []string) {
 		switch {
 		case d.Optional || startsToo:
 		case i < 0: // a deploy key does not see other projects
+		case all[i].Stopped && slices.Contains(j.goal.MayWait, st.Key):
 		case all[i].Stopped:
 			messages = append(messages, fmt.Sprintf("%s: it would wait for %s, which is stopped\n  First run `%s`.",
 				st.Name(), d.Name, cmdline.Format("colloid start %s", d.Name)))

@@ -57,3 +57,13 @@ func newSetting(spec *workload.Spec) string {
 	}
 	return "a setting that is new in this version"
 }
+
+// checkHostsAcceptProxy refuses a deploy key's proxy during an upgrade. An older host takes a proxy only from an admin.
+func checkHostsAcceptProxy(j *judge, st *Step) []string {
+	if !j.view.isUpgrading() || !j.view.Operator.Proxy || !st.Spec.IsProxy() {
+		return nil
+	}
+
+	return fault("%s is a proxy, but the hosts run different versions of Colloid (%s), and an older one accepts it only from an admin\n"+
+		"  Finish the upgrade with `colloid cells upgrade`.", st.Name(), strings.Join(j.view.versions(), ", "))
+}

@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 )
@@ -83,6 +84,27 @@ func (c *change) noteMovedProjects() {
 
 	c.app.Talk("note: your cron jobs and the docker command for moved projects stay on this host, and stop if it fails\n" +
 		"  To run a job from any host, see \"Cron jobs\" in docs/guides/setup.md.")
+
+	var registers *client.Registers
+	err := c.app.With(func(s *client.Session) (err error) {
+		registers, err = s.ReadAll()
+		return err
+	})
+	if err != nil {
+		c.app.Talk("warning: cannot tell whether those jobs need the keys in ~/.config/colloid: %v", err)
+		return
+	}
+
+	for _, p := range list {
+		if hostsetup.LacksKey(c.app, registers, p.Name) {
+			c.app.Talk("warning: the jobs for %s still need the keys in ~/.config/colloid\n"+
+				"  Before you delete those keys here, run `colloid moved update`.", p.Name)
+		}
+		if hostsetup.NeedsAdmin(registers, p.Name) {
+			c.app.Talk("warning: without an admin's key on this host, jobs can run commands in %s, but cannot stop, start or update it\n"+
+				"  Only an admin may deploy a project that uses the host's network, a device or a similar privilege.", p.Name)
+		}
+	}
 }
 
 // noteDocker names the hosts whose Docker may have a project to move. Only a command on such a host can find that project.

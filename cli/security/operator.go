@@ -63,7 +63,7 @@ func operatorShowCommand(a *client.App) *cobra.Command {
 		Example: "  colloid trust operator show",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			key, err := client.OperatorKey(a)
+			key, err := client.OwnKey(a) // the link's key must not be added as somebody's
 			if err != nil {
 				return err
 			}
@@ -164,5 +164,5 @@ func EnsureOperatorKey(a *client.App) (ed25519.PrivateKey, error) {
 		a.Talk("colloid: creating your operator key in %s", path)
 		return createKey(a, path)
 	}
-	return client.OperatorKey(a)
+	return client.OwnKey(a)
 }

@@ -1,12 +1,14 @@
 package workloads
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/plan"
@@ -52,6 +54,60 @@ func findTargets(s *client.Session, action plan.Action, arguments []string) (t l
 		}
 	}
 	return t, nil
+}
+
+// run starts or restarts some workloads. As in Docker, a container may start before its dependency. It then runs once that does, and
+// the command does not wait for it, because the next one may start the dependency.
+func (t lifecycleTargets) run(ctx context.Context, s *client.Session, action plan.Action, keys []string, wait deploy.WaitFlags) error {
+	edits, err := t.edits(s, action, keys)
+	if err != nil {
+		return err
+	}
+
+	goal := plan.Goal{Edits: edits, MayWait: t.alone}
+	if _, err := deploy.Commit(ctx, s, goal, deploy.Flags{}); err != nil {
+		return err
+	}
+	if len(t.alone) == 0 {
+		return wait.For(ctx, s, keys)
+	}
+
+	registers, err := s.ReadAll()
+	if err != nil {
+		return err
+	}
+
+	var awaited []string
+	specs := registers.Specs()
+	for _, key := range keys {
+		if stopped := stoppedDependency(specs, key); stopped != "" && slices.Contains(t.alone, key) {
+			s.App.Talk("%s waits for %s, which is stopped", client.NameOf(key), client.NameOf(stopped))
+		} else {
+			awaited = append(awaited, key)
+		}
+	}
+	return wait.For(ctx, s, awaited)
+}
+
+// stoppedDependency returns the key of a stopped workload that another needs, directly or not, or "".
+func stoppedDependency(specs map[string]*workload.Spec, key string) string {
+	needed := []string{key}
+	for i := 0; i < len(needed); i++ {
+		spec := specs[needed[i]]
+		if spec == nil {
+			continue
+		}
+		if i > 0 && spec.StoppedReplicas > 0 {
+			return needed[i]
+		}
+
+		for _, d := range spec.DependsOn {
+			if other := deploy.KeyOf(specs, d.Name); !d.Optional && !slices.Contains(needed, other) {
+				needed = append(needed, other)
+			}
+		}
+	}
+	return ""
 }
 
 // edits returns the edits of a start or a restart. As in Docker, starting the container of a completed job runs that job again.

@@ -203,13 +203,7 @@ func act(ctx context.Context, a *client.App, action plan.Action, arguments []str
 			return nil
 		}
 
-		edits, err := t.edits(s, action, keys)
-		if err != nil {
-			return err
-		}
-
-		_, err = deploy.Commit(ctx, s, plan.Goal{Edits: edits}, deploy.Flags{Wait: wait})
-		return err
+		return t.run(ctx, s, action, keys, wait)
 	})
 }
 

@@ -58,13 +58,16 @@ an alarm, and exits with 1.
 
 Each change is a release, which "colloid rollback" can undo. "colloid help apply" explains releases, images and volumes.`,
 		Example: "  colloid up -d\n  colloid -f compose.yaml -f production.yaml up --wait --pull always\n" +
-			"  colloid up --from-docker=shop --link-docker",
+			"  colloid up --from-docker=shop",
 		Args: cobra.ArbitraryArgs,
 		RunE: func(command *cobra.Command, services []string) error {
 			f.files.compose.Services = services
 			f.files.compose.Build = true
 			if err := f.parse(a, command, &f.files); err != nil {
 				return err
+			}
+			if !a.AutomaticUntil.IsZero() && !f.DryRun && !f.noStart {
+				return f.runAutomatic(command.Context(), a)
 			}
 			return f.run(command.Context(), a)
 		},
@@ -145,6 +148,10 @@ func (f *upFlags) deploy(ctx context.Context, a *client.App, project *compose.Pr
 	noteMissingDirectories(a, placed, all)
 	began := time.Now()
 	err = f.apply(ctx, a, f.files, placed, all)
+	if !f.DryRun {
+		listFirstDeploy(ctx, a, placed)
+	}
+
 	isDetached := f.detach || f.noStart || !f.Wait.LikeCompose || f.DryRun || f.Format == client.FormatJSON
 	if err == nil && !isDetached {
 		for _, d := range all { // an image's VOLUME may have changed a key since adjust

@@ -20,6 +20,8 @@ var otherFiles = map[string]string{
 	"cli/docker/movedlist/":         "the host's list and links",
 	"cli/docker/engine/":            "Docker's settings",
 	"cli/docker/move/":              "the kernel's tables of sockets and addresses",
+	"cli/docker/units/":             "the files of root's units, of which it shows only calls of Compose",
+	"cli/client/link_key.go":        "the CLI's own directories",
 	"cli/live/":                     "host policy, the host's processes, and directories whose content it never sends",
 	"cli/docker/hostsetup/":         "host policy, and the journal of moves",
 	"cli/provision/policy_local.go": "the links in the state of the local cell",

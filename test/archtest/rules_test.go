@@ -83,7 +83,7 @@ var layers = [][]string{
 	{"cli/host/launcher", "cli/host/doctor"},
 	{"cli/accept", "cli/asroot", "cli/firewall"},
 	{"cli/docker/engine"},
-	{"cli/filetree", "cli/docker/movedlist"},
+	{"cli/filetree", "cli/docker/movedlist", "cli/docker/units"},
 	{"cli/images/builder"},
 	{"cli/compose"},
 	{"addons/console"},

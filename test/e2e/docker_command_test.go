@@ -157,7 +157,8 @@ func TestRootsCrontabOutlivesAMove(t *testing.T) {
 	h.step("beside a preview, and another context", func() {
 		h.asAdmin(`cd album; PORT=8081 colloid -p preview up -d --wait --allow-path ~/album.env
 			colloid -p preview exec album_db psql -c "CREATE TABLE preview ()"`)
-		h.asRoot(`echo '{"current": "far", "contexts": {"far": {"cells": ["root@far.invalid"]}}}' >.config/colloid/contexts.json`)
+		h.asRoot(`mkdir -p .config/colloid
+			echo '{"current": "far", "contexts": {"far": {"cells": ["root@far.invalid"]}}}' >.config/colloid/contexts.json`)
 		dumpsCurrentData()
 		upgradesTo(rootsCrontab.upgrade, "fifth")
 

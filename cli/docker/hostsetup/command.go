@@ -32,7 +32,7 @@ containers then work in Colloid's commands. Once docker is linked to Colloid, th
 	}
 
 	command.AddCommand(listCommand(a), removeCommand(a), linkCommand(a), unlinkCommand(a), listInputCommand(a))
-	command.AddCommand(journalCommand(a))
+	command.AddCommand(journalCommand(a), keygenCommand(a))
 	return command
 }
 
@@ -209,7 +209,11 @@ func CheckRoot(ctx context.Context, a *client.App) error {
 
 // Add puts a project on this host's list, in place of any other with its name.
 func Add(ctx context.Context, a *client.App, p movedlist.Project) error {
-	p.Allowed = a.AllowedPaths()
+	p.Format = movedlist.Current
+	for _, path := range a.AllowedPaths() {
+		p.Allowed = with(p.Allowed, path)
+	}
+
 	if writesList(a) {
 		return exit.Wrap("list the project", movedlist.Add(a.Variable, p))
 	}

@@ -7,16 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
+	"maps"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/paths"
-	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
@@ -27,14 +27,13 @@ import (
 // hasSystemCell reports whether root's scripts reach the cell of this command. They do not reach one in $COLLOID_DIR.
 func hasSystemCell(a *client.App) bool { return a.Variable(paths.EnvironmentDirectory) == "" }
 
-// accounts returns the accounts that get a key in a move: root for its cron jobs, and the person who runs the command through sudo,
-// if that person may use Docker. Either can already do anything on this host. Root comes first.
-func accounts(a *client.App) []string {
-	names := []string{"root"}
-	if person := a.Variable("SUDO_USER"); a.Root && slices.Contains(membersOf("docker"), person) {
-		names = with(names, person)
+// person returns the account that runs the command through sudo, if it may use Docker, or "". It gets a key in a move, because it can
+// already do anything on this host.
+func person(a *client.App) string {
+	if name := a.Variable("SUDO_USER"); a.Root && name != "root" && slices.Contains(membersOf("docker"), name) {
+		return name
 	}
-	return names
+	return ""
 }
 
 // membersOf returns the accounts that a group lists.
@@ -50,32 +49,46 @@ func AccountsWithoutKeys(a *client.App) []string {
 		return nil
 	}
 
-	served := slices.Concat(accounts(a), membersOf(api.GroupWrite), []string{a.Variable("USER")})
+	served := append(membersOf(api.GroupWrite), "root", person(a), a.Variable("USER"))
 	return slices.DeleteFunc(membersOf("docker"), func(name string) bool { return slices.Contains(served, name) })
 }
 
 // DescribeKeys returns the lines of a move's plan about GrantKeys.
 func DescribeKeys(a *client.App, specs []*workload.Spec) (lines []string) {
-	if !hasSystemCell(a) || len(specs) == 0 {
+	if !hasSystemCell(a) {
 		return nil
 	}
 
-	key := fmt.Sprintf("a key for %s and any project named %s-*", specs[0].WrittenProject(), specs[0].Project)
-	switch wanted := widened(trust.Operator{Role: trust.RoleDeploy}, specs); {
-	case wanted.Role == trust.RoleAdmin:
-		key = "an admin's key, because no narrower key may deploy this project"
-	case len(wanted.Prefixes) > 1:
-		key += describePrefixes(wanted.Prefixes[1:])
+	for _, project := range byProject(specs) {
+		key := describeRights(project)
+		lines = append(lines, "for its cron jobs and units, give root on this host "+key)
+		if name := person(a); name != "" {
+			lines = append(lines, "give "+name+" "+key)
+		}
 	}
 
-	if !a.Root {
-		lines = append(lines, "for its cron jobs, give root on this host "+key)
-	}
-	for _, person := range accounts(a)[1:] {
-		lines = append(lines, "give "+person+" "+key, "add "+person+" to the groups "+api.GroupRead+" and "+api.GroupWrite+
+	if name := person(a); name != "" && len(specs) > 0 {
+		lines = append(lines, "add "+name+" to the groups "+api.GroupRead+" and "+api.GroupWrite+
 			"; until the next login, that account's docker commands need sudo")
 	}
 	return lines
+}
+
+// describeRights says what a key gets for the workloads of one project.
+func describeRights(specs []*workload.Spec) string {
+	key := fmt.Sprintf("a key for %s and any project named %s-*", specs[0].WrittenProject(), specs[0].Project)
+	wanted, err := widened(trust.Operator{Role: trust.RoleDeploy}, specs)
+	if err != nil {
+		return key + "\n  That key can only run commands in the containers. Stopping, starting or deploying this project needs an admin's key."
+	}
+
+	if len(wanted.Prefixes) > 1 {
+		key += describePrefixes(wanted.Prefixes[1:])
+	}
+	if wanted.Proxy {
+		key += "\n  The project has port 80 or 443, so that key can also get the visitors of every host name without a route."
+	}
+	return key
 }
 
 // describePrefixes names what a key gets besides its project. A deploy key has a network or a volume only through a prefix.
@@ -87,50 +100,98 @@ func describePrefixes(prefixes []string) string {
 		}
 		names = append(names, prefix+"*")
 	}
-	return "\n  The project has a network or a volume with another name, so that key can also deploy the projects " + strings.Join(names, ", ") + "."
+	return "\n  The project uses a network, a volume or a service with another name, so that key can also deploy the projects " + strings.Join(names, ", ") + "."
 }
 
-// GrantKeys lets the host's accounts deploy the workloads of one project, and run commands in them. The error names the
-// commands that are left to run.
+// GrantKeys lets the host's accounts deploy the workloads of some projects, and run commands in them. It creates the link's key, and
+// can be repeated. The error names the commands that are left to run.
 func GrantKeys(ctx context.Context, a *client.App, specs []*workload.Spec) error {
 	if !hasSystemCell(a) || len(specs) == 0 {
 		return nil
 	}
 
-	var failures []error
-	for _, account := range accounts(a) {
-		failures = append(failures, grantKey(ctx, a, account, specs))
+	key, err := ensureLinkKey(ctx, a)
+	if err != nil {
+		return exit.Wrap("create the key of the docker link", err)
+	}
+	failures := []error{grantKey(ctx, a, linkName, key, specs)}
+
+	// A key that root has already comes before the link's.
+	if key, err := keyOf(ctx, a, "root"); err == nil {
+		failures = append(failures, grantKey(ctx, a, "root", key, specs))
+	}
+	if name := person(a); name != "" {
+		failures = append(failures, admit(ctx, a, name, specs))
 	}
 	return errors.Join(failures...)
 }
 
-func grantKey(ctx context.Context, a *client.App, account string, specs []*workload.Spec) error {
+// linkName begins the name of the link's key in the roster and in host policy.
+const linkName = "link"
+
+func ensureLinkKey(ctx context.Context, a *client.App) (key trust.Key, err error) {
+	if key, err := client.LinkPublicKey(a); err == nil {
+		return key, nil
+	}
+
+	if a.Root {
+		err = a.EnsureLinkKey()
+	} else {
+		_, err = AsRoot(ctx, a, nil, "moved", "keygen")
+	}
+	if err != nil {
+		return key, err
+	}
+	return client.LinkPublicKey(a)
+}
+
+// keygenCommand returns the command through which ensureLinkKey reaches root.
+func keygenCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "keygen",
+		Hidden:      true,
+		Args:        cobra.NoArgs,
+		Annotations: onHost,
+		RunE:        func(*cobra.Command, []string) error { return exit.Wrap("write the key", a.EnsureLinkKey()) },
+	}
+}
+
+// admit gives a person's account a key for some workloads, and access to this host's cell.
+func admit(ctx context.Context, a *client.App, account string, specs []*workload.Spec) error {
 	key, err := keyOf(ctx, a, account)
 	if err != nil {
-		return exit.Wrap("create a key for "+account, err)
+		if _, err := a.AsRoot().CLIAs(ctx, account, nil, "trust", "operator", "keygen"); err != nil {
+			return exit.Wrap("create a key for "+account, err)
+		}
+		key, err = keyOf(ctx, a, account)
+	}
+	if err != nil {
+		return exit.Wrap("read the key of "+account, err)
 	}
 
-	if account != "root" {
-		groups := api.GroupRead + "," + api.GroupWrite
-		if _, err := a.AsRoot().Output(ctx, "usermod", "--append", "--groups", groups, "--", account); err != nil {
-			return exit.Wrap("add "+account+" to the groups "+groups, err)
-		}
+	groups := api.GroupRead + "," + api.GroupWrite
+	if _, err := a.AsRoot().Output(ctx, "usermod", "--append", "--groups", groups, "--", account); err != nil {
+		return exit.Wrap("add "+account+" to the groups "+groups, err)
 	}
+	return grantKey(ctx, a, account, key, specs)
+}
+
+func grantKey(ctx context.Context, a *client.App, holder string, key trust.Key, specs []*workload.Spec) error {
+	host, _ := os.Hostname() // the holder alone is a name too
+	name := holder + "-" + host
 
 	var commands [][]string
-	err = a.With(func(s *client.Session) error {
+	err := a.With(func(s *client.Session) error {
 		registers, err := s.ReadAll()
 		if err != nil {
 			return err
 		}
 
-		host, _ := os.Hostname()                                                               // the account alone is a name too
-		policy, _ := os.ReadFile(filepath.Join(paths.SystemConfigDirectory, "runnerd.policy")) // the hosts check the change
-		commands = grants(registers.Operators(), key, account+"-"+host, string(policy), specs)
+		commands = grants(registers.Operators(), key, name, operatorLines(), specs)
 		return nil
 	})
 	if err != nil {
-		return exit.Wrap("look up the key of "+account, err)
+		return exit.Wrap("look up the key "+name, err)
 	}
 
 	for i, command := range commands {
@@ -139,13 +200,53 @@ func grantKey(ctx context.Context, a *client.App, account string, specs []*workl
 			continue
 		}
 
-		err = exit.Wrap("the scripts of "+account+" cannot manage the project yet", err)
+		err = exit.Wrap("the key "+name+" cannot manage the project yet", err)
 		for _, left := range commands[i:] {
 			err = exit.WithLine(err, "  On the machine where you ran init, run `"+cmdline.Format("colloid %s", left)+"`.")
 		}
 		return err
 	}
 	return nil
+}
+
+// LacksKey reports whether GrantKeys would give the link's key more for a listed project. It needs neither root nor Docker.
+func LacksKey(a *client.App, registers *client.Registers, project string) bool {
+	specs := specsOf(registers, project)
+	if !hasSystemCell(a) || len(specs) == 0 {
+		return false
+	}
+
+	key, err := client.LinkPublicKey(a)
+	return err != nil || len(grants(registers.Operators(), key, linkName, operatorLines(), specs)) > 0
+}
+
+// NeedsAdmin reports whether the link's key can only run commands in a listed project, because no deploy key may sign its workloads.
+func NeedsAdmin(registers *client.Registers, project string) bool {
+	_, err := widened(trust.Operator{Role: trust.RoleDeploy}, specsOf(registers, project))
+	return err != nil
+}
+
+// specsOf returns the workloads of a project, whose name is as Compose writes it.
+func specsOf(registers *client.Registers, project string) (specs []*workload.Spec) {
+	all := registers.Specs()
+	for _, key := range slices.Sorted(maps.Keys(all)) {
+		if spec := all[key]; spec.WrittenProject() == project && spec.Client == "" {
+			specs = append(specs, spec)
+		}
+	}
+	return specs
+}
+
+// byProject groups some workloads by their projects, which it sorts.
+func byProject(specs []*workload.Spec) (groups [][]*workload.Spec) {
+	members := map[string][]*workload.Spec{}
+	for _, spec := range specs {
+		members[spec.Project] = append(members[spec.Project], spec)
+	}
+	for _, project := range slices.Sorted(maps.Keys(members)) {
+		groups = append(groups, members[project])
+	}
+	return groups
 }
 
 // runQuietly runs a command whose effect the move's plan has announced.
@@ -155,146 +256,14 @@ func runQuietly(ctx context.Context, a *client.App, command []string) error {
 	return a.Run(ctx, command...)
 }
 
-// keyOf returns the public key with which an account signs. It creates the key if the account has none.
+// keyOf returns the public part of an account's own key.
 func keyOf(ctx context.Context, a *client.App, account string) (trust.Key, error) {
-	operator := func(arguments ...string) ([]byte, error) {
-		output, err := a.AsRoot().CLIAs(ctx, account, nil, append([]string{"trust", "operator"}, arguments...)...)
-		return output, exit.Wrap(actingAsRoot, err)
-	}
-
-	text, err := operator("show", "-o", "json")
+	text, err := a.AsRoot().CLIAs(ctx, account, nil, "trust", "operator", "show", "-o", "json")
 	if err != nil {
-		if _, err := operator("keygen"); err != nil {
-			return trust.Key{}, err
-		}
-		text, err = operator("show", "-o", "json")
-	}
-	if err != nil {
-		return trust.Key{}, err
+		return trust.Key{}, exit.Wrap(actingAsRoot, err)
 	}
 
 	var shown struct{ Key trust.Key }
 	err = json.Unmarshal(text, &shown)
 	return shown.Key, err
-}
-
-// grants returns the commands that give a key the rights for a project. A new key gets the name. The roster is empty without signed changes.
-func grants(roster []trust.Operator, key trust.Key, name, policy string, specs []*workload.Spec) (commands [][]string) {
-	current := trust.Operator{Name: compose.NativeName(name), Key: key, Role: trust.RoleDeploy}
-	if at := slices.IndexFunc(roster, func(o trust.Operator) bool { return o.Key == key }); at >= 0 {
-		current = roster[at]
-	} else if slices.ContainsFunc(roster, func(o trust.Operator) bool { return o.Name == current.Name }) {
-		current.Name = fmt.Sprintf("%.40s-%.8s", current.Name, key) // the command would replace the key of that name
-	}
-
-	wanted := widened(current, specs)
-	if len(roster) > 0 && !slices.Equal(addCommand(wanted), addCommand(current)) {
-		commands = append(commands, addCommand(wanted))
-	}
-
-	// Hosts let the roster's admins run commands everywhere.
-	if len(roster) > 0 && wanted.Role == trust.RoleAdmin {
-		return commands
-	}
-	return append(commands, execGrants(policy, wanted, specs[0].Project+"-*")...)
-}
-
-// execGrants returns the commands that add a pattern of workloads to an operator's line in the text of runnerd.policy. A key
-// may have only one line, and a line without patterns covers all workloads.
-func execGrants(policy string, o trust.Operator, pattern string) [][]string {
-	// One command replaces the line, so that the cron jobs of other projects never lack it.
-	set := func(words ...string) [][]string {
-		return [][]string{{"cluster", "policy", "add", "--replace", "runnerd", strings.Join(words, " ")}}
-	}
-
-	for line := range strings.Lines(policy) {
-		statement, _, _ := strings.Cut(line, "#")
-		words := strings.Fields(statement)
-		if len(words) < 3 || words[0] != "operator" || words[2] != o.Key.String() {
-			continue
-		}
-
-		if len(words) == 3 || slices.Contains(words[3:], pattern) {
-			return nil
-		}
-		return set(append(words, pattern)...)
-	}
-	return set("operator", o.Name, o.Key.String(), pattern)
-}
-
-// widened returns an operator with the fewest further rights that let it deploy some specs. Only an admin may deploy some, such as
-// a proxy on port 80.
-func widened(o trust.Operator, specs []*workload.Spec) trust.Operator {
-	if o.Role == trust.RoleAdmin {
-		return o
-	}
-
-	cover := func(name string) {
-		if name != "" && !o.Covers(name) {
-			o.Prefixes = with(o.Prefixes, name)
-		}
-	}
-
-	for _, spec := range specs {
-		cover(spec.Project + "-")
-		cover(spec.Group)
-		for _, v := range spec.Volumes {
-			cover(v.Name)
-		}
-		for _, network := range spec.Networks {
-			if network != workload.DefaultNetwork {
-				cover(network + "-")
-			}
-		}
-
-		for _, route := range spec.Ingress {
-			o.Hosts = with(o.Hosts, route.Host)
-		}
-		for _, port := range spec.EachPort() {
-			if port.Host != 0 {
-				o.Ports = with(o.Ports, port.Host)
-			}
-		}
-		for _, vip := range spec.VIPs {
-			o.VIPs = with(o.VIPs, netip.AddrFrom16(vip.Address).Unmap())
-		}
-	}
-
-	isRefused := func(spec *workload.Spec) bool {
-		encoded, err := workload.Encode(spec)
-		return err != nil || o.MayDeploy(workload.Key(workload.KindSpread, compose.NativeName(spec.Project+"-x")), encoded) != nil
-	}
-	if slices.ContainsFunc(specs, isRefused) {
-		return trust.Operator{Name: o.Name, Key: o.Key, Role: trust.RoleAdmin}
-	}
-	return o
-}
-
-// with returns a list that has an element, and leaves the given list unchanged.
-func with[T comparable](list []T, element T) []T {
-	if slices.Contains(list, element) {
-		return list
-	}
-	return append(slices.Clip(list), element)
-}
-
-// addCommand returns the command that puts an operator in the roster.
-func addCommand(o trust.Operator) []string {
-	words := slices.Concat([]string{"trust", "add", o.Name, o.Key.String(), "--role=" + o.Role},
-		flags("prefix", o.Prefixes), flags("host", o.Hosts), flags("port", o.Ports), flags("vip", o.VIPs), flags("copy", o.Copies))
-
-	if o.MaxMemory != 0 {
-		words = append(words, fmt.Sprint("--max-memory=", o.MaxMemory))
-	}
-	if o.MaxVolumeSize != 0 {
-		words = append(words, fmt.Sprint("--max-volume-size=", o.MaxVolumeSize))
-	}
-	return words
-}
-
-func flags[T any](name string, values []T) (words []string) {
-	for _, value := range values {
-		words = append(words, fmt.Sprintf("--%s=%v", name, value))
-	}
-	return words
 }

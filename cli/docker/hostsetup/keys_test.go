@@ -21,7 +21,15 @@ func TestRootGetsTheNarrowestKey(t *testing.T) {
 	}{
 		{[]trust.Operator{admin}, "", "port 8080:80; network proxy",
 			"trust add root-host1 KEY --role=deploy --prefix=shop- --prefix=proxy- --port=8080; cluster policy add --replace runnerd operator root-host1 KEY shop-*"},
-		{[]trust.Operator{admin}, "", "port 80:80", "trust add root-host1 KEY --role=admin"},
+		{[]trust.Operator{admin}, "", "port 80:80",
+			"trust add root-host1 KEY --role=deploy --prefix=shop- --port=80 --proxy; cluster policy add --replace runnerd operator root-host1 KEY shop-*"},
+		{[]trust.Operator{admin}, "", "network_mode host web", "cluster policy add --replace runnerd operator root-host1 KEY shop-*"},
+		{[]trust.Operator{admin, cron}, "operator cron KEY", "device /dev/dri/card0", ""},
+		{[]trust.Operator{admin}, "", "}\nspread blog-web { project blog; image web:1; network_mode host web",
+			"trust add root-host1 KEY --role=deploy --prefix=shop-; cluster policy add --replace runnerd operator root-host1 KEY blog-* shop-*"},
+		{[]trust.Operator{admin, shop}, "exec *; operator \"night shift\" KEY \\\n\t\"blog-*\"", "",
+			"cluster policy add --replace runnerd operator \"night shift\" KEY blog-* shop-*"},
+		{nil, "operator root-host1 00ff blog-*", "", "cluster policy add --replace runnerd operator root-host1-01000000 KEY shop-*"},
 		{[]trust.Operator{admin, cron}, "operator cron KEY blog-* # nightly", "",
 			"trust add cron KEY --role=deploy --prefix=blog- --prefix=shop- --port=81; " +
 				"cluster policy add --replace runnerd operator cron KEY blog-* shop-*"},
@@ -34,8 +42,14 @@ func TestRootGetsTheNarrowestKey(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		var specs []*workload.Spec
+		for _, block := range blocks {
+			specs = append(specs, block.Spec)
+		}
+
 		var lines []string
-		for _, command := range grants(row.roster, key, "root-host1", strings.ReplaceAll(row.policy, "KEY", key.String()), []*workload.Spec{blocks[0].Spec}) {
+		policy := operatorLinesIn([]byte(strings.ReplaceAll(row.policy, "KEY", key.String())))
+		for _, command := range grants(row.roster, key, "root-host1", policy, specs) {
 			lines = append(lines, strings.ReplaceAll(strings.Join(command, " "), key.String(), "KEY"))
 		}
 		if got := strings.Join(lines, "; "); got != row.want {

@@ -66,6 +66,10 @@ func (r *router) compose(target engine.Flags, arguments []string) []step {
 	_, isSupported := composeFlags[command]
 	switch {
 	case project == nil && slices.Contains([]string{"up", "run", "create"}, command):
+		f.Profiles = line.values("profile")
+		if refusal := r.refuseMovedNetwork(command, f, id); refusal != nil {
+			return refusal
+		}
 		return r.refuseMentions("run", mentionsOf(r.environment, f, id))
 	case project == nil:
 		return r.unchanged()
@@ -80,7 +84,29 @@ func (r *router) compose(target engine.Flags, arguments []string) []step {
 	if err != nil {
 		return refuse("docker compose %s: %v\n  Project %s has moved to Colloid. For Colloid's own flags, run `colloid` itself.", command, err, project.Name)
 	}
-	return []step{composeStep(line, own, project, id)}
+	return []step{sparing(composeStep(line, own, project, id), command, own.value("signal"), project.Name)}
+}
+
+// refuseMovedNetwork refuses to start a project of Docker in a network whose other members have moved, or returns nil. A site
+// behind a moved proxy would start, and get no visitor.
+func (r *router) refuseMovedNetwork(command string, f client.ProjectFlags, id identity) []step {
+	if command != "up" || !slices.ContainsFunc(r.list, func(p movedlist.Project) bool { return len(p.Networks) > 0 }) {
+		return nil
+	}
+
+	file := load(r.environment, f, id)
+	if file == nil {
+		return nil
+	}
+
+	for _, network := range file.DockerNetworks() {
+		if moved := r.list.Excluding(file.Spelling, network); moved != nil {
+			return refuse("project %s joins the network %s, which has moved to Colloid with %s, so under Docker it would reach none of those services\n"+
+				"  To run the project beside them, run `colloid up -d`. To run it under Docker anyway, call %s in place of docker.",
+				file.Spelling, network, moved.Name, r.docker)
+		}
+	}
+	return nil
 }
 
 // composeStep returns the step that runs a command of Docker Compose on a moved project. own has the flags after the command.

@@ -360,7 +360,9 @@ func (r *router) oneByOne(command string, arguments []string) (steps []step) {
 			head := r.arguments[:len(r.arguments)-len(arguments)]
 			steps = append(steps, toDocker{arguments: slices.Concat(head, line.repeat(), rest[:count])})
 		} else {
-			steps = append(steps, r.onContainers(line, project, rest[:count])...)
+			for _, s := range r.onContainers(line, project, rest[:count]) {
+				steps = append(steps, sparing(s, command, line.value("signal"), project.Name))
+			}
 		}
 		rest = rest[count:]
 	}

@@ -22,6 +22,7 @@ func newRouter(album string, variables map[string]string) *router {
 	return &router{
 		list: movedlist.List{{
 			Name: "album", Directory: album, Engine: engine.DefaultAddress, Volumes: []string{"album_data"},
+			Networks: []string{"proxy"}, LeftBehind: []string{"stays"},
 			Containers: []movedlist.Container{{Name: "album_db", Service: "db", Number: 1}, {Name: "album-web-1", Service: "web", Number: 1}},
 		}, {
 			Name: "forge", Directory: "/srv/forge", Engine: engine.DefaultAddress,
@@ -46,6 +47,8 @@ func describe(s step) string {
 		return "colloid " + projectFlags.ReplaceAllString(strings.Join(s.arguments, " "), "@$1")
 	case refusal:
 		return "refuse: " + s.err.Error()
+	case unlessAutomatic:
+		return describe(s.step)
 	case needsTerminal:
 		return "on a terminal, " + describe(s.step)
 	case withoutOldVolumes:
@@ -213,6 +216,8 @@ func TestComposeRoutes(t *testing.T) {
 		"other/compose.yaml":      "services: {db: {image: a, container_name: album_db}}",
 		"other/backup.yaml":       "services: {tar: {image: a, profiles: [b], volumes: [\"old:/d\"]}}\nvolumes: {old: {external: true, name: album_data}}",
 		"other/borrow.yaml":       "services: {tar: {image: a, volumes_from: [\"container:forge:ro\"]}}",
+		"other/site.yaml":         "services: {web: {image: a, networks: [front]}}\nnetworks: {front: {external: true, name: proxy}}",
+		"other/debug.yaml":        "services: {web: {image: a}, ui: {image: a, profiles: [ui], networks: [proxy]}}\nnetworks: {proxy: {external: true}}",
 		"other/invalid.yaml":      "services: [",
 	} {
 		path := filepath.Join(top, name)
@@ -247,6 +252,11 @@ func TestComposeRoutes(t *testing.T) {
 		{"other", "docker compose -f backup.yaml -p b run tar", "refuse: volume album_data"},
 		{"other", "docker compose -f borrow.yaml up", "refuse: container forge"},
 		{"other", "docker compose -f backup.yaml down", "docker"},
+		{"other", "docker compose -f site.yaml up -d", "refuse: joins the network proxy"},
+		{"other", "docker compose -f site.yaml -p stays up -d", "docker"},
+		{"other", "docker compose -f site.yaml down", "docker"},
+		{"other", "docker compose -f debug.yaml up", "docker"},
+		{"other", "docker compose -f debug.yaml --profile ui up", "refuse: joins the network proxy"},
 		{"album", "docker compose ls", "warn, docker"},
 
 		{"album", "docker compose down", "colloid down"},

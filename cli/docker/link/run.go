@@ -12,11 +12,14 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
+	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/docker/units"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 )
@@ -39,11 +42,16 @@ type runner struct {
 	ctx     context.Context
 	program string // docker or docker-compose
 	isAlone bool   // the command line has only one step
+
+	occasion func() units.Occasion // asks systemd once
+	deadline time.Time             // for an automatic call
 }
 
 // Main answers a command line of docker or docker-compose, and returns its exit status.
 func Main(ctx context.Context, program string, arguments []string, environment client.Environment, programs Programs) int {
-	r := &runner{Environment: environment, Programs: programs, ctx: ctx, program: program}
+	r := &runner{Environment: environment, Programs: programs, ctx: ctx, program: program, deadline: time.Now().Add(automaticTimeout)}
+	r.occasion = sync.OnceValue(func() units.Occasion { return units.Now(ctx, r.Variable) })
+
 	list, err := movedlist.Read(r.Variable)
 	if err != nil {
 		err = exit.Errorf(exit.Failed, "%w", err)
@@ -88,6 +96,10 @@ func (s toDocker) run(r *runner) error {
 }
 
 func (s toColloid) run(r *runner) error {
+	if err := r.awaitColloid(); err != nil {
+		return exit.Errorf(exit.Interrupted, "wait for Colloid: %w", err)
+	}
+
 	arguments := s.arguments
 	if name := r.app().HostContext(); name != "" {
 		arguments = slices.Insert(slices.Clone(arguments), 1, "--context="+name)
@@ -95,6 +107,9 @@ func (s toColloid) run(r *runner) error {
 
 	environment := r.Environment
 	environment.Dialect = s.dialect
+	if s.arguments[0] == "up" && r.occasion() != units.Deliberate {
+		environment.AutomaticUntil = r.deadline
+	}
 	if s.echo != nil {
 		environment.Output = io.Discard
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/cli/asroot"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/internal/safepath"
 )
@@ -64,6 +65,32 @@ func (l Links) paths() (all []string) {
 // AreInstalled reports whether all of the links exist.
 func (l Links) AreInstalled() bool {
 	return !slices.ContainsFunc(l.paths(), func(path string) bool { return !engine.IsLink(path) })
+}
+
+// Docker returns the path of the link named docker.
+func (l Links) Docker() string { return l.paths()[0] }
+
+// Intercept reports whether a unit that names a program reaches one of the links, once they are installed.
+func (l Links) Intercept(program string) bool {
+	isLink := func(path string) bool {
+		return isSameFile(filepath.Dir(path), l.directory) && slices.Contains(l.names, filepath.Base(path))
+	}
+
+	if !filepath.IsAbs(program) {
+		all := engine.PathsOf(program, filepath.SplitList(asroot.SystemPath))
+		at := slices.IndexFunc(all, func(path string) bool { return isLink(path) || isProgram(path) })
+		if at < 0 {
+			return true // it reaches no program of Docker either
+		}
+		program = all[at]
+	}
+
+	// The program may be a symbolic link to the place of ours.
+	target, _ := os.Readlink(program)
+	if !filepath.IsAbs(target) {
+		target = filepath.Join(filepath.Dir(program), target)
+	}
+	return isLink(program) || isLink(target) || engine.IsLink(program)
 }
 
 // Describe returns the lines of a plan: what Install does, and then the Warnings.

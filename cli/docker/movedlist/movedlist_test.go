@@ -2,6 +2,7 @@ package movedlist
 
 import (
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -119,5 +120,70 @@ func TestLinksKeepDockersPrograms(t *testing.T) {
 	entries, _ := os.ReadDir(top + "/bin")
 	if text, _ := os.ReadFile(top + "/bin/docker"); string(text) != "docker" || len(entries) != 1 {
 		t.Errorf("docker is %q, and its directory has %v", text, entries)
+	}
+}
+
+func TestAnEarlierVersionsListMovesWhole(t *testing.T) {
+	top := t.TempDir()
+	s := store{top + "/colloid-moved.json", top + "/colloid/moved.json"}
+	write(t, s.former, `[{"name": "shop", "directory": "/srv/shop", "volumes": ["shop_db"], "allowed": ["/srv/shop.env"]}]`)
+	check(t, s.update(func(list List) List { return append(list, Project{Name: "blog"}) }))
+
+	// A locked disk shows an empty directory.
+	check(t, os.Rename(top+"/colloid", top+"/locked"))
+	list, err := s.read()
+	check(t, err)
+	if shop := list.WithVolume("shop_db"); len(list) != 2 || shop == nil || len(shop.Allowed) != 1 {
+		t.Errorf("the list is %v", list)
+	}
+
+	check(t, os.Rename(top+"/locked", top+"/colloid"))
+	check(t, s.update(func(List) List { return nil }))
+	for _, path := range []string{s.path, s.former} {
+		if _, err := os.Stat(path); err == nil {
+			t.Errorf("%s is left", path)
+		}
+	}
+}
+
+func TestOnlyProjectsThatStayedOrReturnedJoinAMovedNetwork(t *testing.T) {
+	var stays engine.Container
+	check(t, json.Unmarshal([]byte(`{"Config": {"Labels": {"com.docker.compose.project": "stays"}}, "NetworkSettings": {"Networks": {"proxy": {}}}}`), &stays))
+
+	getenv := variables(map[string]string{"COLLOID_DIR": t.TempDir()})
+	for _, name := range []string{"nginx", "returns"} {
+		p := Project{Name: name, Directory: "/srv"}
+		p.NoteNetworks([]string{"bridge", "proxy"}, []engine.Container{stays})
+		check(t, Add(getenv, p))
+	}
+	check(t, Remove(getenv, "returns"))
+	check(t, Remove(getenv, "new"))
+
+	list, err := Read(getenv)
+	check(t, err)
+	for project, isExcluded := range map[string]bool{"stays": false, "returns": false, "new": true} {
+		if (list.Excluding(project, "proxy") != nil) != isExcluded || list.Excluding(project, "bridge") != nil {
+			t.Errorf("%s is misjudged by %v", project, list)
+		}
+	}
+}
+
+func TestUnitsReachTheLinksOnlyAtTheirPlace(t *testing.T) {
+	top := t.TempDir()
+	write(t, top+"/plugins/docker-compose", "")
+	write(t, top+"/bin/docker", "")
+	write(t, top+"/local/docker", "")
+	check(t, os.Symlink("bin", top+"/merged"))
+	check(t, os.Symlink("../plugins/docker-compose", top+"/bin/docker-compose"))
+	check(t, os.Symlink("../bin/docker-compose", top+"/local/docker-compose"))
+
+	links := Links{directory: top + "/bin", names: Names}
+	for program, want := range map[string]bool{
+		"/bin/docker": true, "/merged/docker": true, "/bin/docker-compose": true, "/local/docker-compose": true,
+		"/local/docker": false, "/plugins/docker-compose": false,
+	} {
+		if links.Intercept(top+program) != want {
+			t.Errorf("%s: want %v", program, want)
+		}
 	}
 }

@@ -1,0 +1,107 @@
+package hostsetup
+
+import (
+	"context"
+	"errors"
+	"os/exec"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/docker/engine"
+	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/exit"
+)
+
+// IsLinked reports whether docker on this machine runs Colloid, and reaches the cell of this command.
+func IsLinked(a *client.App) bool {
+	return hasSystemCell(a) && movedlist.PlanLinks(a.Variable).AreInstalled()
+}
+
+// EnsureListed makes docker on this host answer for a deployed project, so that Docker cannot start that project a second time.
+// It fails as CheckListable does.
+func EnsureListed(ctx context.Context, s *client.Session, project *compose.Project) error {
+	entry, err := entryToAdd(ctx, s, project)
+	if entry == nil {
+		return err
+	}
+
+	a := s.App
+	if err := Add(ctx, a, *entry); err != nil {
+		return err
+	}
+	a.Talk("docker commands for %s on this host now go to Colloid", entry.Name)
+
+	// The project is safe from Docker in any case, and `colloid status` goes on naming a key that lacks it.
+	registers, err := s.ReadAll()
+	if err == nil {
+		err = GrantKeys(ctx, a, specsOf(registers, entry.Name))
+	}
+	if err != nil {
+		a.Talk("warning: %v", err)
+	}
+	return nil
+}
+
+// CheckListable returns an error unless a project is on this host's list, or may be added to it. It changes nothing.
+func CheckListable(ctx context.Context, s *client.Session, project *compose.Project) error {
+	_, err := entryToAdd(ctx, s, project)
+	return err
+}
+
+// entryToAdd returns the entry of a project that has not come from Docker. It is nil if the list has the project, or must not.
+func entryToAdd(ctx context.Context, s *client.Session, project *compose.Project) (*movedlist.Project, error) {
+	a := s.App
+	list, err := movedlist.Read(a.Variable)
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w", err)
+	}
+
+	host, isSystem, err := s.LocalCell()
+	switch {
+	case err != nil:
+		return nil, err
+	case host == "":
+		return nil, exit.Errorf(exit.Usage, "this machine is not a host of the cluster\n  Run the command on a host.")
+	case isSystem && !IsLinked(a):
+		return nil, exit.Errorf(exit.Usage, "docker is not linked to Colloid, so Docker could start %s a second time\n"+
+			"  Run `sudo colloid moved link`.", project.Spelling)
+	case list.Project(project.Spelling) != nil:
+		return nil, nil
+	}
+
+	docker := engine.New(engine.Address(a.Variable), a.Variable, a.AsRoot())
+	containers, err := docker.Containers(ctx)
+	hasNoDocker := errors.Is(err, exec.ErrNotFound) || (err != nil && engine.DataDirectory(a.Variable) == "")
+	if err != nil && !hasNoDocker {
+		return nil, exit.Errorf(exit.Failed, "cannot ask Docker whether it has the project %s: %w\n  Start Docker.", project.Spelling, err)
+	}
+
+	entry := &movedlist.Project{Name: project.Spelling, Directory: project.Model().WorkingDir, Engine: docker.Address, Containers: project.Containers()}
+	if err := checkNames(entry, list, containers); err != nil {
+		return nil, err
+	}
+	return entry, nil
+}
+
+// checkNames refuses an entry that would take commands away from a container of Docker, or from a listed one.
+func checkNames(entry *movedlist.Project, list movedlist.List, inDocker []engine.Container) error {
+	const rename = "Give the service another container_name, or the project another name."
+	own := movedlist.List{*entry}
+
+	for _, c := range inDocker {
+		_, namesake := own.Container(c.Name)
+		switch {
+		case c.Config.Labels[engine.LabelProject] == entry.Name:
+			return exit.Errorf(exit.Usage, "Docker has a project %s too\n  Remove its containers with `docker compose down`.", entry.Name)
+		case namesake != nil && c.Config.Labels[engine.LabelPlaceholder] != entry.Name:
+			return exit.Errorf(exit.Usage, "Docker has a container %s too\n  "+rename, c.Name)
+		}
+	}
+
+	for _, c := range entry.Containers {
+		if other, _ := list.Container(c.Name); other != nil {
+			return exit.Errorf(exit.Usage, "the project %s has a container %s too\n  "+rename, other.Name, c.Name)
+		}
+	}
+	return nil
+}
