@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
@@ -20,13 +21,15 @@ import (
 type moveFlags struct {
 	projects []string
 	link     bool
+	linkFlag *pflag.Flag
 }
 
 func (f *moveFlags) register(a *client.App, command *cobra.Command) {
 	a.RegisterAccept(command, move.AcceptNames...)
 	command.Flags().StringSliceVar(&f.projects, "from-docker", nil,
 		"move these `PROJECTS` from this host's Docker without a question: this one, and all that share networks with it")
-	command.Flags().BoolVar(&f.link, "link-docker", false, "with --from-docker, send docker commands for moved projects to Colloid")
+	command.Flags().BoolVar(&f.link, "link-docker", true, "in a move, send docker commands for moved projects to Colloid")
+	f.linkFlag = command.Flags().Lookup("link-docker")
 	for _, other := range []string{"start-empty", "await-import", "import-from", "data-from", "no-start"} {
 		command.MarkFlagsMutuallyExclusive("from-docker", other)
 	}
@@ -62,7 +65,8 @@ func (f fileFlags) refuseBesideDocker(ctx context.Context, s *client.Session, pr
 
 // findMove returns the move that `up` has to make or to finish, or nil.
 func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedProject, all []draft) (set *move.Set, err error) {
-	if f.move.link && len(f.move.projects) == 0 {
+	asksForLink := f.move.link && f.move.linkFlag.Changed
+	if asksForLink && len(f.move.projects) == 0 {
 		return nil, exit.Errorf(exit.Usage, "--link-docker requires --from-docker\n  After a move, run `colloid moved link` instead.")
 	}
 
@@ -73,7 +77,7 @@ func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedPr
 
 	r := f.memberRequest(a, project, all)
 	r.Force, r.DryRun, r.Allowed, r.EnvFiles = f.force, f.DryRun, f.files.allowed, f.files.compose.EnvFiles
-	r.Confirmed, r.LinkDocker = strings.Join(f.move.projects, ","), f.move.link
+	r.Confirmed, r.LinkDocker, r.DeclinesLink = strings.Join(f.move.projects, ","), asksForLink, !f.move.link
 	r.Prepare = func(other *compose.Project) (move.Request, error) { return f.prepareMember(a, other) }
 	err = a.With(func(s *client.Session) error {
 		set, err = move.Find(ctx, s, r)
@@ -84,7 +88,7 @@ func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedPr
 	}
 
 	hasMoved := set == nil || set.IsReleased()
-	if hasMoved && f.move.link && !f.DryRun {
+	if hasMoved && asksForLink && !f.DryRun {
 		return set, hostsetup.Link(ctx, a)
 	}
 	return set, nil

@@ -31,9 +31,11 @@ type Request struct {
 	OnlyWarns bool
 	// LeavesDocker is set if the operator has chosen to start without Docker's data.
 	LeavesDocker bool
+	// DeclinesLink is set if the operator wants docker to stay Docker's own program.
+	DeclinesLink bool
 
 	Confirmed  string // the names in --from-docker, separated by commas
-	LinkDocker bool
+	LinkDocker bool   // Find sets it for the system's cell, unless DeclinesLink is set
 	Force      bool
 	DryRun     bool
 	Allowed    []string // the values of --allow-path
@@ -85,6 +87,9 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Set, error) {
 	if host == "" {
 		return nil, r.refuseFlag("this machine is not a host of the cluster\n  Run the command on the Docker host.")
 	}
+
+	// Only the system's cell can answer for the system's docker.
+	r.LinkDocker = r.LinkDocker || (isSystem && !r.DeclinesLink)
 
 	set := &Set{app: s.App}
 	set.journals, err = readJournal(s.App)

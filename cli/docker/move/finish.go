@@ -90,11 +90,8 @@ func (set *Set) completeRelease(ctx context.Context, s *client.Session) {
 		}
 	}
 
-	for _, m := range set.members {
-		own, _ := state.of(m.Project.Name) // the whole has been read
-		if err := hostsetup.GrantKeys(ctx, set.app, slices.Collect(maps.Values(own.specs))); err != nil {
-			first.remark("warning: %v", err)
-		}
+	if err := hostsetup.GrantKeys(ctx, set.app, slices.Collect(maps.Values(state.specs))); err != nil {
+		first.remark("warning: %v", err)
 	}
 }
 

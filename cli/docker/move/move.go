@@ -111,18 +111,12 @@ func (set *Set) review(ctx context.Context, s *client.Session, goal plan.Goal, d
 	}
 
 	for _, m := range set.members {
-		m.proposal.links = m.wantsLinks(d)
+		m.proposal.links = m.LinkDocker && !movedlist.PlanLinks(m.app.Variable).AreInstalled()
 	}
 	if err := set.show(ctx, p); err != nil || d.DryRun {
 		return p, err
 	}
 	return p, set.confirm()
-}
-
-// wantsLinks reports whether the plan links docker to Colloid.
-func (m *Move) wantsLinks(d *deploy.Deployment) bool {
-	isOffered := m.Confirmed == "" && (m.app.IsInteractive() || d.DryRun)
-	return (isOffered || m.LinkDocker) && !movedlist.PlanLinks(m.app.Variable).AreInstalled()
 }
 
 // prepare takes the steps that do not disturb Docker, and then completes the plan.
@@ -339,6 +333,9 @@ func (set *Set) completeHold(ctx context.Context, s *client.Session, steps []*pl
 // entry returns the project's entry in this host's list.
 func (m *Move) entry() movedlist.Project {
 	p := movedlist.Project{Name: m.Project.Spelling, Directory: m.journal.Directory, Engine: m.docker.Address, Containers: m.survey.names()}
+	p.LeftBehind = m.set.leftBehind()
+	p.NoteNetworks(m.Project.DockerNetworks(), m.survey.others)
+
 	for _, name := range slices.Sorted(maps.Keys(m.survey.sources)) {
 		if volume := m.survey.sources[name].volume; volume != "" {
 			p.Volumes = with(p.Volumes, volume)

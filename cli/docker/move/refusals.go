@@ -39,6 +39,7 @@ var checks = []planCheck{
 	(*Move).checkPolicy,
 	(*Move).checkRoot,
 	(*Move).checkEdge,
+	(*Move).checkUnits,
 	(*Move).checkReach,
 	(*Move).checkFirewall, // after checkReach
 }

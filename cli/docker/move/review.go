@@ -36,6 +36,7 @@ type proposal struct {
 	change     *deploy.Change     // has only the project's steps and fills
 	policy     []string           // the statements that runnerd's policy lacks for it
 	widerPorts []publicPort       // those that are refused as wider than Docker's
+	units      []string           // the plan's line for each unit that runs Compose in it
 	needsEdge  bool
 	links      bool // docker is to be linked to Colloid
 
@@ -134,6 +135,7 @@ func (set *Set) show(ctx context.Context, p setProposal) error {
 	first.section("Images that are sent from Docker:", set.lines((*Move).describeImages))
 	first.section("Files outside volumes, which are NOT moved, but saved in an image:", set.lines(func(m *Move, _ proposal) []string { return outside[m] }))
 	first.section("Stopped containers whose services run again, as after `docker compose up`:", set.describeStopped())
+	first.section("Units that run Compose, and their commands:", set.describeUnits())
 	first.section("Changes to this host:", set.describeHost(p))
 	first.section("What stops working:", set.describeLosses(p))
 	return nil
@@ -327,12 +329,8 @@ func (set *Set) confirm() error {
 
 	if !set.app.IsInteractive() || set.app.Ask("Move %s from Docker? [y/N]", set) != client.Yes {
 		return exit.Errorf(exit.Failed, "nothing was changed, because Docker has the project %s\n"+
-			"  To move it without a question, repeat the command with %s, and add --link-docker if scripts call docker.\n"+
+			"  To move it without a question, repeat the command with %s.\n"+
 			"  To start without Docker's data, and leave Docker alone, repeat the command with --start-empty.", names[0], flag)
-	}
-
-	if p := &first.proposal; p.links && !first.LinkDocker {
-		p.links = set.app.Ask("Also link docker to Colloid, so that scripts and cron jobs keep working? [y/N]") == client.Yes
 	}
 	return nil
 }

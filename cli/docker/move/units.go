@@ -1,0 +1,115 @@
+package move
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/accept"
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/paths"
+	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/docker/units"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
+)
+
+// checkUnits finds the units of systemd that run Compose in the project, and refuses those that would work against the move.
+func (m *Move) checkUnits(ctx context.Context, _ *client.Session, p *proposal) (refusals []accept.Refusal, _ error) {
+	if m.app.Variable(paths.EnvironmentDirectory) != "" { // no unit reaches that cell
+		return nil, nil
+	}
+
+	all, err := units.Find(ctx, m.app.AsRoot())
+	if err != nil {
+		return nil, exit.Wrap("ask systemd for its units", err)
+	}
+
+	links := movedlist.PlanLinks(m.app.Variable)
+	isLinked := m.LinkDocker || links.AreInstalled()
+	for _, u := range all {
+		u = u.In(m.Project.Spelling, m.Project.Model().WorkingDir)
+		if len(u.Calls) == 0 {
+			continue
+		}
+
+		p.units = append(p.units, describeUnit(u))
+		refusals = append(refusals, refusalsOf(foregroundObstacles(u)...)...)
+		if isLinked {
+			refusals = append(refusals, refusalsOf(bypassObstacles(u, links)...)...)
+		}
+	}
+	return refusals, nil
+}
+
+// describeUnits returns the lines of the plan about the units that checkUnits has found.
+func (set *Set) describeUnits() []string {
+	lines := set.lines(func(_ *Move, p proposal) []string { return p.units })
+	switch {
+	case len(lines) == 0:
+		return nil
+	case set.first().LinkDocker || movedlist.PlanLinks(set.app.Variable).AreInstalled():
+		return append(lines, "When this host or Docker stops or starts, these units leave their projects running.",
+			"`systemctl stop` of such a unit stops its project on all hosts.")
+	}
+	return append(lines, "Unless docker is linked to Colloid, these units fail after the move.")
+}
+
+func describeUnit(u units.Unit) string {
+	var commands []string
+	for _, c := range u.Calls {
+		commands = with(commands, c.Command)
+	}
+	return u.Name + ": " + strings.Join(commands, ", ")
+}
+
+// foregroundObstacles refuses a unit that ends when the move stops Docker's containers.
+func foregroundObstacles(u units.Unit) []string {
+	restart := "`" + cmdline.Format("systemctl restart %s", u.Name) + "`"
+	c := u.Foreground()
+	if c == nil && u.AwaitsRestart() {
+		return []string{"the unit " + u.Name + " still runs the command that it had before it was changed\n  Run " + restart + "."}
+	}
+	if c == nil {
+		return nil
+	}
+
+	lines := []string{fmt.Sprintf("the unit %s runs `docker compose %s` in the foreground, so it would remove or restart the containers during the move",
+		u.Name, c.Command)}
+	settings := []string{"[Service]", "Type=oneshot", "RemainAfterExit=yes", "Restart=no"}
+
+	place := "the unit's ExecStart"
+	if c.Script != "" {
+		place = c.Script
+	}
+	switch {
+	case c.Command != "up":
+		lines = append(lines, "Remove that command from "+place+", and let `up -d` start the project.")
+	case c.IsWrapped || u.StartLines > 1:
+		lines = append(lines, "In "+place+", change that command to `"+cmdline.Format("%s", c.Detached())+"`.")
+	default:
+		settings = append(settings, "ExecStart=", "ExecStart="+strings.ReplaceAll(cmdline.Format("%s", c.Detached()), "%", "%%"))
+	}
+
+	lines = append(lines, "Run `"+cmdline.Format("systemctl edit %s", u.Name)+"`, and add these lines:")
+	for _, setting := range settings {
+		lines = append(lines, "  "+setting)
+	}
+	return []string{strings.Join(append(lines, "Then run "+restart+", which restarts the project under Docker."), "\n  ")}
+}
+
+// bypassObstacles refuses a unit whose calls would still reach Docker after the move.
+func bypassObstacles(u units.Unit, links movedlist.Links) []string {
+	at := slices.IndexFunc(u.Calls, func(c units.Call) bool { return !links.Intercept(c.Words[0]) })
+	if at < 0 || !u.IsInUse() {
+		return nil
+	}
+
+	c, place := u.Calls[at], "the unit"
+	if c.Script != "" {
+		place = c.Script
+	}
+	return []string{fmt.Sprintf("the unit %s calls %s, which does not lead to Colloid, so it could start the project on Docker's old data\n"+
+		"  In %s, call `%s compose` instead. Then run `systemctl daemon-reload`.", u.Name, c.Words[0], place, links.Docker())}
+}
