@@ -96,7 +96,7 @@ func TestMoveRefusesWhatWouldBreak(t *testing.T) {
 	h.shell("colloid init --dry-run admin@host1", "has Docker's data", "from-docker.md")
 	h.initCluster()
 
-	const move = "cd blog; colloid up --from-docker=blog"
+	const move = "cd blog; colloid up --link-docker=false --from-docker=blog"
 	refuses := func(texts ...string) {
 		t.Helper()
 		said := h.expectAs("admin", 2, move, texts...)
@@ -122,7 +122,7 @@ func TestMoveRefusesWhatWouldBreak(t *testing.T) {
 	h.writeFile("wiki/compose.yaml", "services: {web: {"+boxService+", volumes: [pages:/www]}}\nvolumes: {pages: {}}")
 	h.asAdmin("cd wiki; sudo docker compose up -d; sudo docker exec wiki-web-1 sh -c 'echo article >/www/page'; sudo docker compose down")
 	h.expectAs("admin", 1, "cd wiki; colloid up -d", "copied from Docker's volume wiki_pages", "--start-empty")
-	h.shell(`printf 'y\nn\n' | ssh -tt admin@host1 'cd wiki; colloid up'`, "Move wiki from Docker?", "Also link docker", "scripts that call docker")
+	h.shell(`echo y | ssh -tt admin@host1 'cd wiki; colloid up --link-docker=false'`, "Move wiki from Docker?", "scripts that call docker")
 	h.asAdmin("cd wiki; colloid exec -T web cat /www/page", "article")
 	h.expectAs("admin", 1, "cd wiki; sudo docker compose up -d", "is already in use")
 

@@ -77,7 +77,7 @@ pause "$3"
 func (h dockerHost) moveUntil(step string) {
 	h.t.Helper()
 	h.asRoot("rm -f /run/trapped /home/admin/status; echo " + step + " >/run/trap")
-	h.asAdmin(`cd shop; PATH=~/trap:$PATH; (set +e; sh -c 'echo $$ >~/pid; exec env --default-signal colloid up --from-docker=shop'
+	h.asAdmin(`cd shop; PATH=~/trap:$PATH; (set +e; sh -c 'echo $$ >~/pid; exec env --default-signal colloid up --link-docker=false --from-docker=shop'
 		echo $? >~/status) >~/said 2>&1 &`)
 	h.awaitOn(h.Host, "test -e /run/trapped -o -e /home/admin/status")
 	h.asRoot("test -e /run/trapped || { cat /home/admin/said; false; }")
