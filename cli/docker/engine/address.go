@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -83,9 +84,24 @@ func DataDirectory(getenv func(string) string) string {
 		candidates = append(candidates, filepath.Join(home, ".local/share/docker"))
 	}
 	for _, directory := range candidates {
-		if _, err := os.Stat(directory); err == nil || errors.Is(err, fs.ErrPermission) {
+		if directory != "" && mayHaveData(directory) {
 			return directory
 		}
 	}
 	return ""
+}
+
+// mayHaveData reports whether an engine's directory may have a container or a volume. Removing Docker often leaves it without either.
+func mayHaveData(directory string) bool {
+	if info, err := os.Stat(directory); err == nil && hasNoSubdirectory(info) {
+		return false
+	}
+
+	for _, kind := range []string{"containers", "volumes"} {
+		entries, err := os.ReadDir(filepath.Join(directory, kind))
+		if errors.Is(err, fs.ErrPermission) || slices.ContainsFunc(entries, fs.DirEntry.IsDir) {
+			return true
+		}
+	}
+	return false
 }
