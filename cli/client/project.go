@@ -165,7 +165,12 @@ func (a *App) LoadProject(o compose.Options, allowed []string) (_ *compose.Proje
 	if !o.Discovered {
 		o.Sources = a.ProjectFiles(filepath.Dir(o.Files[0]), consent)
 	}
-	return compose.Open(o)
+
+	project, err := compose.Open(o)
+	if err == nil {
+		a.keepLive(project)
+	}
+	return project, err
 }
 
 // NeedProject is like LocalProject, but fails if there is no project.

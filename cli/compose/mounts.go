@@ -268,6 +268,12 @@ func assignGroups(services []*service, existing map[string]string) {
 	}
 }
 
+// WritableFile is a single file that a service mounts without :ro, and that becomes a read-only copy.
+type WritableFile struct {
+	Service, Source string
+	Name            string // as the Compose file has it
+}
+
 // bind translates a bind mount. A path of this machine becomes a volume if the project writes data to it, and otherwise
 // files that travel with the workload.
 func (s *service) bind(m types.ServiceVolumeConfig) error {
@@ -299,6 +305,9 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 	default:
 		s.warn("volumes", "%s is sent as a copy, which each deploy updates, and %s IS READ-ONLY; add :ro to confirm or, "+
 			"if the service writes to it, %s", source, m.Target, replicate)
+		if isFile {
+			p.WritableFiles = append(p.WritableFiles, WritableFile{Service: s.Name, Source: m.Source, Name: source})
+		}
 	}
 
 	return s.sendCopy(m.Source, m.Target)
@@ -339,7 +348,7 @@ func (p *Project) binds() (mounts []types.ServiceVolumeConfig) {
 // directories to which a service writes.
 func (p *Project) dataSources() (sources []string) {
 	for _, m := range p.binds() {
-		if p.ruleOf(m.Source).meaning == meansReplicate {
+		if p.ruleOf(m.Source).meaning == meansReplicate || slices.Contains(p.live, m.Source) {
 			sources = append(sources, m.Source)
 		}
 		if m.ReadOnly || p.isOnHost(m.Source) || isWithin(p.model.WorkingDir, m.Source) {
@@ -370,12 +379,6 @@ func (p *Project) dataSourceOf(path string) string {
 
 func isWithin(path, directory string) bool {
 	return workload.IsWithin(filepath.ToSlash(path), filepath.ToSlash(directory))
-}
-
-// volumeOf returns the name of a data source's volume. It does not depend on the prefix of a rule, which may be edited.
-func (p *Project) volumeOf(source string) string {
-	name := strings.ReplaceAll(strings.TrimPrefix(p.display(source), "./"), "../", "")
-	return p.WorkloadName(strings.TrimPrefix(name, "/"))
 }
 
 // mayBeMissing reports whether a missing source stands for a new directory, as it does under Docker.

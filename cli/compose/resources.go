@@ -56,6 +56,7 @@ func (p *Project) Networks() (all []Resource) {
 // translatePartly translates a service, and leaves out the keys that have problems.
 func (p *Project) translatePartly(config types.ServiceConfig, files *filetree.Project) *service {
 	scratch := &Project{Name: p.Name, Spelling: p.Spelling, Used: map[string]bool{}, model: p.model, files: files, absolute: p.absolute}
+	scratch.live = p.live
 	scratch.readRules()
 
 	s := &service{ServiceConfig: config, project: scratch}

@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -124,6 +125,28 @@ func (c *Client) whileMounted(work func() error) error {
 	defer release()
 
 	return work()
+}
+
+// mountWait is how long an owner that is up may take to mount a volume for a look at it.
+const mountWait = 20 * time.Second
+
+// MountedMembers is like [Members], but also reads a group whose workloads are stopped or deleted.
+func MountedMembers(ctx context.Context, s *client.Session, status *api.Status, group string) ([]string, error) {
+	c := &Client{ctx: ctx, app: s.App, session: s, timeout: mountWait}
+	c.Name = group
+	exists := c.use(status)
+	isIdle := c.State == api.VolumeStopped || c.State == api.VolumeUnused
+	if !exists || c.Serving || !isIdle {
+		return Members(ctx, s, status, group)
+	}
+
+	release, err := c.borrow()
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+
+	return Members(ctx, s, c.status, group)
 }
 
 // refuseHeld keeps a command from changing a volume that the restore of its project has saved or filled.

@@ -157,6 +157,14 @@ func (b boundary) findVolumes(all []compose.Resource, status *api.Status, member
 	return found
 }
 
+// lacksGroup reports whether one of some volumes is not mounted, and has no group with its name either.
+func (b boundary) lacksGroup(all []compose.Resource, status *api.Status) bool {
+	groups := b.availableGroups(status)
+	return slices.ContainsFunc(all, func(v compose.Resource) bool {
+		return !slices.Contains(groups, v.Name) && !slices.ContainsFunc(b.own, func(r record) bool { return r.mounts(v.Name) })
+	})
+}
+
 func hasName(all []compose.Resource, name string) bool {
 	return slices.ContainsFunc(all, func(r compose.Resource) bool { return r.Name == name })
 }
@@ -239,7 +247,6 @@ func (b boundary) search(group string, unmounted, all []compose.Resource, member
 		return nil, false
 	}
 
-	// An unused synchronous group is not mounted, and so cannot be read.
 	names, err := members(group)
 	isDoubtful = err != nil && isOwn
 

@@ -26,6 +26,24 @@ var wayBackMutants = []mutant{
 		edits: []edit{{"c.isTied = IsTied(status, v)", "c.isTied = false"}},
 		suite: suite{"internal/projects", "TestAServiceThatNoOtherHostCouldRunIsPromisedNoFailover"},
 	},
+	{
+		name:  "move-makes-a-written-file-read-only",
+		file:  "cli/docker/move/survey.go",
+		edits: []edit{{"	s.checkWritableFiles()\n", ""}},
+		suite: suite{"cli/workloads/commandtest", "TestMoveRefusesASingleFileThatAServiceMayWrite"},
+	},
+	{
+		name:  "live-webroot-becomes-a-copy",
+		file:  "cli/compose/live.go",
+		edits: []edit{{"v.Name == volume && v.MountPath == target", "v.Name == volume && target == \"\""}},
+		suite: suite{"cli/compose", "TestAnEmptyReadOnlyDirectoryBecomesAVolumeAndStaysOne"},
+	},
+	{
+		name:  "empty-directory-of-docker-is-data",
+		file:  "cli/docker/engine/address.go",
+		edits: []edit{{"			return true\n		}\n	}\n	return false", "			return true\n		}\n	}\n	return true"}},
+		suite: suite{"cli/docker/engine", "TestOnlyAContainerOrAVolumeIsData"},
+	},
 }
 
 func init() { mutants = append(mutants, wayBackMutants...) }

@@ -25,10 +25,11 @@ const (
 
 // Container is a part of the output of `docker container inspect`.
 type Container struct {
-	ID     string
-	Name   string // without Docker's leading slash
-	Image  string // the ID
-	Config struct {
+	ID      string
+	Name    string // without Docker's leading slash
+	Image   string // the ID
+	Created string // as in RFC 3339
+	Config  struct {
 		Image  string // the name
 		Labels map[string]string
 		Env    []string

@@ -24,6 +24,7 @@ var AcceptNames = []accept.Name{
 	accept.NoUpdates,
 	accept.LocalLogs,
 	accept.NoBackup,
+	accept.ReadOnlyFile,
 	accept.StaleDirectory,
 	accept.Stop,
 }

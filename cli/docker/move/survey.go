@@ -147,6 +147,7 @@ func (s *survey) check() error {
 	s.checkServices()
 	s.checkNames()
 	s.checkLogs()
+	s.checkWritableFiles()
 	s.findSources()
 	if err := s.checkUndeclared(); err != nil {
 		return err
