@@ -119,7 +119,12 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		if m.ResetBackoff {
 			s.resetBackoff(i)
 		}
-		return s.supplyAgain(from, i, m)
+		if i.isEdit(m) {
+			s.edit(from, i, m)
+		} else {
+			s.supplyAgain(from, i, m)
+		}
+		return nil
 	}
 	if m.ResetBackoff {
 		return nil // the instance has been removed meanwhile
@@ -236,9 +241,9 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 }
 
 // supplyAgain restores an adopted instance's secrets, and launches it if it was waiting for them.
-func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) error {
+func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) {
 	if !i.awaitsEnvironment() {
-		return nil
+		return
 	}
 
 	permit, err := s.check(i.spec)
@@ -247,9 +252,14 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 	}
 	if err != nil {
 		s.audit.Denied(from.Source(), "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
-		return nil
+		return
 	}
 
+	s.resume(i)
+}
+
+// resume goes on with all that has waited for an instance's secrets.
+func (s *Supervisor) resume(i *instance) {
 	if i.phase == phaseRunning {
 		wasUnready := i.ready == readinessFailed
 		reason := i.reason
@@ -264,8 +274,6 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 	if i.phase == phaseWaiting && isBackoffOver {
 		s.beginLaunch(i, i.reason)
 	}
-
-	return nil
 }
 
 // room checks spec against the policy's capacity limits. Like placement, it ignores resources that spec does not request.

@@ -24,7 +24,7 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 	// meshd reads an InstancesMax of 0 as unlimited, so a policy that allows no instances forbids every runtime instead.
 	forbids := s.forbids()
 	return &runnerpb.Hello{
-		Protocol: protocolVersion, Helper: "runnerd", Software: s.options.Software,
+		Protocol: protocolVersion, Helper: "runnerd", Software: s.options.Software, TakesEdits: true,
 		RunsProcess:   forbids&runnerpb.ForbidsProcess == 0,
 		RunsWasm:      forbids&runnerpb.ForbidsWasm == 0 && !backend.IsRestrictedRoot(),
 		RunsOci:       s.containerImages() != nil && forbids&runnerpb.ForbidsOCI == 0,

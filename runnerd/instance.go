@@ -102,6 +102,8 @@ type instance struct {
 	hasTimedOut  bool                  // that reason is the time limit of a job
 	fillsDisk    bool                  // that reason is its files; see layerWatch
 
+	files runFiles
+
 	client *jobClient // see Supervisor.clientOf
 
 	moved bool // the host's address changed before the process was ready; see Supervisor.running
@@ -154,6 +156,8 @@ func (i *instance) record() record.Record {
 
 	r.SetUint("failures", uint64(i.failures))
 	r.SetUint("oom_kills", uint64(i.oomKills))
+	r.SetUint("edit", i.files.edit)
+	r.Set("takes_edits", strconv.FormatBool(i.files.takesEdits))
 	return r
 }
 
@@ -177,6 +181,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 		delay: time.Duration(r.Int("delay")), next: time.Duration(r.Int("next")),
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
 		oomKills: uint32(r.Uint("oom_kills")), failures: uint32(r.Uint("failures")),
+		files: runFiles{edit: r.Uint("edit"), takesEdits: r.Get("takes_edits") == "true", isInDoubt: true},
 	}
 
 	for _, text := range r["route_port"] {
@@ -300,6 +305,7 @@ func (i *instance) message() *runnerpb.Instance {
 		}
 	}
 
+	i.describeFiles(m)
 	return m
 }
 

@@ -74,6 +74,9 @@ func (s *Supervisor) launchNow(i *instance) {
 		s.write(i)
 	}
 
+	i.files = runFiles{edit: i.spec.EditID(), takesEdits: true, isUpdating: i.files.isUpdating}
+	s.write(i)
+
 	job := s.newJob(i, permit)
 	job.Config.Journal = journalFields(s.policy, i)
 	job.Slots = s.launch

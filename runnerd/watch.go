@@ -55,6 +55,7 @@ func (s *Supervisor) running(i *instance) {
 	i.moved = false
 	s.watch(ctx, i)
 	s.watchHealth(ctx, i, wasReady)
+	s.updateFiles(i)
 }
 
 // runOf copies the fields with which another goroutine can wait for an instance's run, or end it.

@@ -329,7 +329,7 @@ func (e *entry) storeFiles() (mounts []pendingMount, err error) {
 		return nil, nil
 	}
 
-	memory, err := newMount("tmpfs", attributesBasic, "mode=0700", "size=32m", fmt.Sprint("nr_inodes=", 2*FilesMax))
+	memory, err := e.openStore()
 	if err != nil {
 		return nil, err
 	}
@@ -360,6 +360,14 @@ func (e *entry) storeFiles() (mounts []pendingMount, err error) {
 	}
 
 	return mounts, detach(memory)
+}
+
+// openStore returns the file system for the files. A monitor supplies it, so that it can edit them later.
+func (e *entry) openStore() (*os.File, error) {
+	if e.config.Monitor {
+		return os.NewFile(descriptorStore, "files"), nil
+	}
+	return newStore()
 }
 
 // linkMountTable provides /etc/mtab, as Docker does. Programs such as df read it, and some images have an empty file there.

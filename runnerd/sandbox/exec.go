@@ -219,27 +219,45 @@ func (p *monitor) accept(requests chan<- *request) {
 			continue
 		}
 
-		go func() {
-			if r, err := receive(stream); err != nil {
-				_, _ = fmt.Fprintf(stream, "error %.900s", err)
-				stream.Close()
-			} else {
-				requests <- r
-			}
-		}()
+		go p.serve(stream, requests)
 	}
 }
 
-func receive(conn *net.UnixConn) (*request, error) {
+// serve answers the request for an edit, and passes one for a process on.
+func (p *monitor) serve(conn *net.UnixConn, requests chan<- *request) {
+	fields, descriptors, err := receive(conn)
+	switch isEdit := fields.Get("edit") == "true"; {
+	case err != nil:
+	case isEdit && len(descriptors) == 2:
+		err = p.edit(os.NewFile(uintptr(descriptors[0]), "list"), os.NewFile(uintptr(descriptors[1]), "contents"))
+	case !isEdit && len(descriptors) == 3:
+		requests <- &request{exec: parseExec(fields), conn: conn, standard: [3]int(descriptors)}
+		return
+	default:
+		unixsock.Close(descriptors)
+		err = errRequest
+	}
+
+	defer conn.Close()
+	if err != nil {
+		_, _ = fmt.Fprint(conn, checkedRefusal(fmt.Sprintf("error %.900s", err)))
+		return
+	}
+	_, _ = fmt.Fprint(conn, "ok")
+}
+
+var errRequest = errors.New("malformed request: expected one record and its file descriptors")
+
+func receive(conn *net.UnixConn) (record.Record, []int, error) {
 	if err := unixsock.CheckPrivilege(conn); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 
 	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	buffer, control := make([]byte, requestMax), make([]byte, unix.CmsgSpace(4*4))
 	n, controlLength, flags, _, err := conn.ReadMsgUnix(buffer, control)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 
 	_ = conn.SetDeadline(time.Time{})
@@ -251,16 +269,19 @@ func receive(conn *net.UnixConn) (*request, error) {
 	fields, parseErr := record.Parse(buffer[:n])
 	parsed := err == nil && parseErr == nil
 	truncated := flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0
-	if !parsed || truncated || len(descriptors) != 3 {
+	if !parsed || truncated {
 		unixsock.Close(descriptors)
-		return nil, errors.New("malformed exec request: expected one record and three file descriptors")
+		return nil, nil, errRequest
 	}
 
-	return &request{
-		exec: Exec{Arguments: fields["argument"], Environment: fields["variable"], User: fields.Get("user"),
-			Directory: fields.Get("directory"), Terminal: fields.Get("terminal") == "true", KeepsChildren: fields.Get("children") == "true"},
-		conn: conn, standard: [3]int(descriptors),
-	}, nil
+	return fields, descriptors, nil
+}
+
+func parseExec(fields record.Record) Exec {
+	return Exec{
+		Arguments: fields["argument"], Environment: fields["variable"], User: fields.Get("user"),
+		Directory: fields.Get("directory"), Terminal: fields.Get("terminal") == "true", KeepsChildren: fields.Get("children") == "true",
+	}
 }
 
 // exec starts the process of a request. It runs on the monitor's confined thread.

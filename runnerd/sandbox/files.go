@@ -14,6 +14,7 @@ import (
 type storedFile struct {
 	name     string // in the store
 	target   string
+	kind     uint32
 	readOnly bool
 }
 
@@ -23,25 +24,50 @@ type fileStore struct {
 	directory int      // a descriptor
 	open      openFile // for the image's accounts
 
-	directories map[string]string // their names in the store, by their paths in the container
+	directories map[string]string   // their names in the store, by their paths in the container
+	owners      map[string]Identity // by File.Owner
 }
 
-// write stores the files, and returns those that have to be mounted.
-func (s *fileStore) write(c *Config) (mounts []storedFile, err error) {
+// newStore returns an empty file system for a fileStore. During an update it holds both the old files and the new ones.
+func newStore() (*os.File, error) {
+	return newMount("tmpfs", attributesBasic, "mode=0700", "size=64m", fmt.Sprint("nr_inodes=", 4*FilesMax))
+}
+
+func (f *File) kind() uint32 { return f.Mode & unix.S_IFMT }
+
+// place returns the name of each file in the store, and the files that have to be mounted.
+func (s *fileStore) place(files []File) (names []string, mounts []storedFile, err error) {
 	s.directories = map[string]string{}
-	for n, f := range c.Files {
+	for _, f := range files {
 		parent, isMember := s.directories[path.Dir(f.Path)]
 		name := path.Join(parent, path.Base(f.Path))
 		if !isMember {
-			if f.Mode&unix.S_IFMT == unix.S_IFLNK {
-				return nil, fmt.Errorf("the link %s is not inside a directory of the workload", f.Path)
+			if f.kind() == unix.S_IFLNK {
+				return nil, nil, fmt.Errorf("the link %s is not inside a directory of the workload", f.Path)
 			}
 
-			name = strconv.Itoa(n)
-			mounts = append(mounts, storedFile{name: name, target: f.Path, readOnly: f.ReadOnly})
+			name = strconv.Itoa(len(mounts))
+			mounts = append(mounts, storedFile{name: name, target: f.Path, kind: f.kind(), readOnly: f.ReadOnly})
 		}
 
-		if err := s.create(c, name, &f); err != nil {
+		if f.kind() == unix.S_IFDIR {
+			s.directories[f.Path] = name
+		}
+		names = append(names, name)
+	}
+
+	return names, mounts, nil
+}
+
+// write stores the files, and returns those that have to be mounted.
+func (s *fileStore) write(c *Config) ([]storedFile, error) {
+	names, mounts, err := s.place(c.Files)
+	if err != nil {
+		return nil, err
+	}
+
+	for n, f := range c.Files {
+		if err := s.create(c, names[n], &f); err != nil {
 			return nil, fmt.Errorf("write %s: %w", f.Path, err)
 		}
 	}
@@ -57,16 +83,9 @@ func (s *fileStore) write(c *Config) (mounts []storedFile, err error) {
 	return mounts, nil
 }
 
-func (s *fileStore) create(c *Config, name string, f *File) error {
-	owner, err := f.owner(*c, s.open)
-	if err != nil {
-		return err
-	}
-
-	kind := f.Mode & unix.S_IFMT
-	switch kind {
+func (s *fileStore) create(c *Config, name string, f *File) (err error) {
+	switch f.kind() {
 	case unix.S_IFDIR:
-		s.directories[f.Path] = name
 		err = unix.Mkdirat(s.directory, name, 0o700)
 	case unix.S_IFLNK:
 		err = unix.Symlinkat(string(f.Content), s.directory, name)
@@ -77,21 +96,48 @@ func (s *fileStore) create(c *Config, name string, f *File) error {
 		return err
 	}
 
+	return s.setRights(c, name, f)
+}
+
+func (s *fileStore) setRights(c *Config, name string, f *File) error {
+	owner, err := s.ownerOf(c, f)
+	if err != nil {
+		return err
+	}
+
 	err = unix.Fchownat(s.directory, name, int(owner.UID), int(owner.GID), unix.AT_SYMLINK_NOFOLLOW)
-	if err != nil || kind == unix.S_IFLNK {
+	if err != nil || f.kind() == unix.S_IFLNK {
 		return err
 	}
 
 	return unix.Fchmodat(s.directory, name, f.Mode&0o777, 0)
 }
 
+// ownerOf reads the image's accounts once for each owner.
+func (s *fileStore) ownerOf(c *Config, f *File) (owner Identity, err error) {
+	owner, isKnown := s.owners[f.Owner]
+	if isKnown && f.Owned {
+		return owner, nil
+	}
+
+	owner, err = f.owner(*c, s.open)
+	if err != nil || !f.Owned {
+		return owner, err
+	}
+
+	if s.owners == nil {
+		s.owners = map[string]Identity{}
+	}
+	s.owners[f.Owner] = owner
+	return owner, nil
+}
+
 func (s *fileStore) createRegular(name string, content []byte) error {
-	fd, err := unix.Openat(s.directory, name, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
+	file, err := s.openFile(name, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY)
 	if err != nil {
 		return err
 	}
 
-	file := os.NewFile(uintptr(fd), name)
 	_, err = file.Write(content)
 	return errors.Join(err, file.Close())
 }

@@ -25,13 +25,15 @@ const FileControl = "control"
 type Host struct {
 	config *Config
 	files  []*os.File
-	nested bool // held by the monitor, which is already in the namespaces
+	store  *os.File // one of the files, which the monitor keeps
+	nested bool     // held by the monitor, which is already in the namespaces
 }
 
 // Descriptors of the stage, after those of package shim.
 const (
 	descriptorStatus  = 7 // the init writes its child's wait status here
 	descriptorControl = 8 // the listening socket for Exec
+	descriptorStore   = 8 // in its place, the child of a monitor gets the file system for its files
 	descriptorFirst   = 9 // the devices, the root, the mounts, the granted devices
 )
 
@@ -309,16 +311,18 @@ func forkAs(owner uint32, fork func() (int, error)) (int, error) {
 // Close closes the shim's copies.
 func (h *Host) Close() {
 	for _, file := range h.files {
-		file.Close()
+		if file != h.store {
+			file.Close()
+		}
 	}
 	h.files = nil
 }
 
 // inheritHost takes the mounts that the monitor inherited, in order to pass them on under the same numbers.
-func inheritHost(c *Config) *Host {
+func inheritHost(c *Config, store *os.File) *Host {
 	e := &entry{config: c}
 	e.inherit()
-	files := append([]*os.File{nil, nil}, e.nodes...) // the monitor keeps the status pipe and the control socket
+	files := append([]*os.File{nil, store}, e.nodes...) // the monitor keeps the status pipe and the control socket
 	if e.root != nil {
 		files = append(files, e.root)
 	}
@@ -328,7 +332,7 @@ func inheritHost(c *Config) *Host {
 		files = append(files, e.granted)
 	}
 
-	return &Host{config: c, files: files, nested: true}
+	return &Host{config: c, files: files, store: store, nested: true}
 }
 
 // Idler starts a process with the given attributes that does nothing until stop is called.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"unsafe"
@@ -41,6 +42,10 @@ type monitor struct {
 	main  int
 	execs atomic.Int32
 	ended chan syscall.WaitStatus
+
+	// store is the only writable way to the workload's files. It is mounted nowhere, so the container cannot reach it.
+	store   *os.File
+	editing sync.Mutex
 }
 
 // Become replaces this process with the program. Enter must have run on this locked thread. It returns only on error.
@@ -216,7 +221,12 @@ func Monitor(c *Config, environment []string, start func(*Host) (int, error), st
 		return 0, fmt.Errorf("create a PID namespace: %w", err)
 	}
 
-	host := inheritHost(c)
+	store, err := newStore()
+	if err != nil {
+		return 0, err
+	}
+
+	host := inheritHost(c, store)
 	main, err := start(host) // its pivot_root changes this process's root as well
 	host.Close()
 	if err != nil {
@@ -231,7 +241,7 @@ func Monitor(c *Config, environment []string, start func(*Host) (int, error), st
 	}
 
 	p := &monitor{
-		config: c, environment: environment, main: main,
+		config: c, environment: environment, main: main, store: store,
 		ended: make(chan syscall.WaitStatus, 1),
 	}
 

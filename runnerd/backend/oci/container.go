@@ -125,13 +125,22 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 		files[i].ReadOnly = j.Spec.ReadOnlyRoot
 	}
 
-	for _, f := range j.Files {
+	return append(files, ownFiles(j.Files)...)
+}
+
+// ownFiles converts the files of a workload.
+func ownFiles(own []workload.File) (files []sandbox.File) {
+	for _, f := range own {
 		files = append(files, sandbox.File{
 			Path: f.Path, Mode: uint32(f.Mode), Content: f.Content, ReadOnly: true, Owned: true, Owner: f.Owner,
 		})
 	}
-
 	return files
+}
+
+// Edit replaces the workload's files in the running container of an instance's directory.
+func Edit(directory string, files []workload.File) error {
+	return sandbox.Edit(directory, ownFiles(files))
 }
 
 // resolvers returns the resolv.conf of a container. It has the host's search list and options.
