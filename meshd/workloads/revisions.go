@@ -23,6 +23,10 @@ type history struct {
 // Replace implements controller.WriteHooks.
 func (h *history) Replace(key string, value []byte) (committed func()) {
 	before, _ := h.host.Value(key)
+	if view := h.views.workloads[key]; view != nil && !view.frozen && len(view.droppedEdits) > 0 {
+		before = view.wantedRaw // the newest value may be one of those edits
+	}
+
 	before, outcome := slices.Clone(before), h.outcomeOf(key)
 	return func() { h.remember(key, before, value, outcome) }
 }

@@ -133,6 +133,9 @@ func describe(family schema.FamilyID, key string, value []byte) (name string, ce
 		name = schema.WorkloadName(key)
 		if spec, err := workload.Decode(value); err == nil {
 			facts = []fact{{text: "applied " + version(spec.InstanceDigest()) + ": " + workload.Summary(spec), gone: "deleted"}}
+			if spec.HasEdit() {
+				facts = append(facts, fact{text: "edited its files: " + version(spec.EditID())})
+			}
 		}
 	case schema.FamilyEndpoint:
 		cell, name, _, _ = schema.SplitEndpoint(key)

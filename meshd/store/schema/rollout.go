@@ -68,7 +68,7 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 	}
 
 	switch string(field) {
-	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun, RolloutBorn, RolloutAttended:
+	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun, RolloutBorn, RolloutAttended, RolloutSuperseded:
 		return workload, field, true
 	}
 
