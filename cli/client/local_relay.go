@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"net"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -48,10 +47,11 @@ func (a *App) linkSystemCell() (*link, error) {
 		UploadDirectory: relay.DefaultUploadDirectory,
 	}
 
-	near, far := net.Pipe()
-	a.AtExit(func() { near.Close() })
-	go func() { _ = server.Serve(context.Background(), far, far) }() // the client notices a failure
+	connection, err := server.Connect()
+	if err != nil {
+		return nil, err
+	}
 
-	connection, err := relay.NewClient(near)
-	return &link{relay: connection, dial: dial}, err
+	a.AtExit(func() { connection.Close() })
+	return &link{relay: connection, dial: dial}, nil
 }

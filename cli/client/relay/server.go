@@ -58,6 +58,16 @@ func (v *Server) Serve(ctx context.Context, input io.Reader, output io.Writer) e
 	}
 }
 
+// Connect serves a client in this process, until that client is closed.
+func (v *Server) Connect() (*Client, error) {
+	near, far := net.Pipe()
+	go func() {
+		defer far.Close()
+		_ = v.Serve(context.Background(), far, far) // the client notices a failure
+	}()
+	return NewClient(near)
+}
+
 func (v *Server) serveStream(ctx context.Context, s *stream) {
 	defer s.Close()
 
