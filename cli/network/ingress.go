@@ -25,8 +25,8 @@ func IngressCommand(a *client.App) *cobra.Command {
 		Short: "List HTTP routes, their endpoints and certificates",
 		Long: `An edge is a host that accepts HTTP requests for your sites. This command lists the edges, and each route as each
 edge sees it: the states of its endpoints, the expiry of its certificate, and the CA's last error. An endpoint is
-pending, routing, draining or ejected. The routes *:80 and *:443 lead to your own proxy, which gets the host names
-that have no other route.`,
+unknown, pending, routing, draining, finishing, withdrawn or ejected. The routes *:80 and *:443 lead to your own
+proxy, which gets the host names that have no other route.`,
 		Example: "  colloid network ingress",
 		Args:    cobra.NoArgs,
 		RunE: withIngress(a, func(_ *client.Session, status *api.Status) error {

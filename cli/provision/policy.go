@@ -110,7 +110,7 @@ func policyRemove(a *client.App) *cobra.Command {
 		Short: "Remove statements from a helper's policy on every host",
 		Long: "Removes the statements that start with the words of a STATEMENT. Instances that are then no longer allowed stop.\n\n" +
 			policyHelp,
-		Example: "  colloid cluster policy rm runnerd port_min 'bind media'",
+		Example: "  colloid cluster policy rm runnerd port_min 'share /mnt/media'",
 		Annotations: client.Properties{
 			Effect: &client.Object{Kind: client.KindDaemon, Result: "configured"},
 		}.Annotations(),

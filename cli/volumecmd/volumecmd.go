@@ -92,8 +92,8 @@ func listCommand(a *client.App) *cobra.Command {
   SIZE      the size of the volume's data
   HISTORY   the space that a synchronous volume's snapshots take on each host
   FREE      how much more data fits into a synchronous volume, given its size= and its hosts' disks
-  FAILOVER  none if no host would take over automatically, for example with fewer than three replicas
-  AT RISK   how many seconds of writes a failover would lose now
+  FAILOVER  whether another host would take the volume over
+  AT RISK   the writes that the loss of the owner would cost now
   EVERY     the interval between automatic snapshots
   BACKUP    the age of the newest backup, and the volume's own backup interval if that is longer than usual
 

@@ -52,7 +52,7 @@ func PsCommand(a *client.App) *cobra.Command {
 		Use:   "ps [SERVICE|PROJECT...]",
 		Short: "List containers",
 		Long: `Lists the containers of the Compose project in the working directory, or else those of all projects. The table also
-shows the containers that are about to start. STATUS, --status, --filter and --format are as in Docker Compose.
+shows the containers that are about to start. STATUS, --status and --filter are as in Docker Compose. --format takes no template.
 
 The commands logs, exec and cp accept the names in the table. A number always means the same
 replica: db/1 has the volume db-1. A replica without an instance is listed as missing. A replica that is being
