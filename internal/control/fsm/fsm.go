@@ -65,6 +65,11 @@ func NewGenesis(cell *trust.Store, backup *State) (*Genesis, error) {
 	bundle, _ := cell.Bundle() // has index 0 if there has been no control plane
 	g := &Genesis{Index: bundle.Index + 1, Workloads: map[string]Workload{}, Backup: backup}
 	for _, s := range cell.Statements() {
+		contenders := workload.Contenders(cell.Heads[s.Subject], func(head *trust.Statement) []byte { return head.Value })
+		if s.IsWorkload() && !slices.ContainsFunc(contenders, func(head *trust.Statement) bool { return slices.Equal(head.Value, s.Value) }) {
+			continue // such as an edit that has lost a race
+		}
+
 		if other, found := g.Workloads[s.Subject]; found && !slices.Equal(other.Value, s.Value) {
 			return nil, fmt.Errorf("%s has concurrent values: see `colloid resolve`", s.Subject)
 		}

@@ -262,7 +262,7 @@ func (l *Lifecycle) operatorKeys() []importedKey {
 			return true
 		}
 
-		if value, live := r.Live(); live {
+		if value, live := controller.Prevailing(r); live {
 			name := string(r.Name())
 			keys = append(keys, importedKey{
 				name: name, value: slices.Clone(value), environment: l.host.Export(name, value),
