@@ -122,6 +122,7 @@ var otherCommands = strings.Split("backups ls,backups now,backups verify,cells a
 	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,"+
 	"cluster witness rm,cluster witness set,cluster witness test,"+
 	"moved add,moved link,moved ls,moved rm,moved unlink,"+
+	"edits forget,edits read,edits record,edits send,edits tick,"+ // they use only the local cell; see TestSenderSignsNothingThatTheDaemonHasMadeUp
 	"volumes attach,volumes change-directory,volumes detach,volumes fill,volumes history,volumes ls,volumes promote,"+
 	"build,config,ls,stats,volumes scrub,volumes snapshot,wasm invoke", ",")
 

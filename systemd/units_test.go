@@ -86,7 +86,7 @@ func TestUnitsAreHardened(t *testing.T) {
 	tenths := map[string]int{"meshd": 16, "bpfd": 30, "gwd": 30, "edged": 20, "notifyd": 20, "volumed": 40, "runnerd": 70}
 	tenths["console"], tenths["metrics"], tenths["controld"] = 20, 20, 20
 	tenths["blockd"], tenths["mountd"], tenths["guard"] = 20, 50, 50
-	tenths["backup"], tenths["witness"] = 20, 15
+	tenths["backup"], tenths["witness"], tenths["edits"] = 20, 15, 30
 
 	units, _ := filepath.Glob("colloid-*.service")
 	for _, unit := range units {
@@ -110,6 +110,8 @@ func TestDaemonsCanStartOnAFullDisk(t *testing.T) {
 func TestHelpersSeeOnlyListedFiles(t *testing.T) {
 	// These make mounts for others, and so cannot have a mount namespace.
 	exempt := []string{"runnerd", "mountd", "guard"}
+	// It reads sources anywhere on the host.
+	exempt = append(exempt, "edits")
 	// These hold the data and the sockets of other programs, or live directories.
 	shared := []string{"/", "/run", "/run/colloid-helpers", "/var", "/var/lib", "/var/lib/colloid", "/home", "/root", "/srv", "/mnt", "/opt"}
 

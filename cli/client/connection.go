@@ -65,6 +65,7 @@ type Session struct {
 	isAlone   bool // it asks no peers
 	isPeer    bool
 	distrusts bool // see Distrusting
+	isPinned  bool // see WithPinnedCell
 
 	transaction  *transaction // see atomically
 	hasCompacted bool

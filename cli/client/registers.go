@@ -75,7 +75,7 @@ func commonPrefix(keys []string) string {
 }
 
 // needsSignatures reports whether the values must come from statements, and not from the cell's word.
-func (r *Registers) needsSignatures() bool { return r.verified != nil && r.session.Relay != nil }
+func (r *Registers) needsSignatures() bool { return r.verified != nil && !r.session.believesCell() }
 
 func (r *Registers) read(keys []string) error {
 	var unread []string

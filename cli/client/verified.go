@@ -93,7 +93,7 @@ func (s *Session) RequiresSignatures() (bool, error) {
 
 // checksCell reports whether the cell's replies need a signature or a peer.
 func (s *Session) checksCell() (bool, error) {
-	if s.Relay == nil {
+	if s.believesCell() {
 		return false, nil
 	}
 	return s.RequiresSignatures()
@@ -134,8 +134,11 @@ func (s *Session) verify(prefix string, asksAll bool) (*verify.Verified, error) 
 	if err != nil {
 		return nil, err
 	}
-	if s.Relay == nil {
+	if s.believesCell() {
 		return verify.Local(views[0]), nil
+	}
+	if s.isPinned {
+		return verifyPinned(anchor.Root, prefix, views[0])
 	}
 
 	// The root comes from this machine, because a host could offer one of its own with a roster to match.

@@ -27,6 +27,7 @@ type service struct {
 	inherited map[string][]ownedMount // see inheritedMounts
 
 	writesHostPath, writesShare bool
+	hostCopies                  []string // the targets of its sources that are FromHost
 }
 
 // line is a native statement. origin is the Compose key that errors in it are attributed to.
@@ -165,6 +166,7 @@ func (s *service) validate() []workload.Block {
 
 	for i := range blocks {
 		blocks[i].Line = 0 // the generated text is not in any file
+		s.markHostCopies(blocks[i])
 		s.checkRouters(blocks[i].Spec.Ingress)
 		s.checkCaddyGuards(blocks[i].Spec.Ingress)
 		s.checkNginxProxyGuard(blocks[i].Spec.Ingress)

@@ -294,7 +294,7 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 	}
 
 	source := p.display(m.Source)
-	replicate := "add `x-colloid: {replicate: " + yamlList([]string{source}) + "}` at the top level of the file"
+	replicate := "add `" + ReplicateLine(source) + "` at the top level of the file"
 	switch isMissing := errors.Is(err, fs.ErrNotExist); {
 	case isMissing && m.ReadOnly:
 		return fmt.Errorf("%s does not exist on this machine; create it, or remove the mount", source)

@@ -144,7 +144,7 @@ func isHostState(source string) bool {
 	return source == "/etc" || path.Ext(source) == ".sock" || slices.ContainsFunc(directories, overlaps)
 }
 
-// hostPath translates the bind mount of a path on a host. It never looks at this machine's files.
+// hostPath translates the bind mount of a path on a host. It never reads this machine's files.
 func (s *service) hostPath(m types.ServiceVolumeConfig) error {
 	source := filepath.ToSlash(m.Source)
 	switch rule := s.project.ruleOf(m.Source); {
@@ -155,14 +155,25 @@ func (s *service) hostPath(m types.ServiceVolumeConfig) error {
 		s.deviceMount(source, m)
 	case isHostState(source):
 		return fmt.Errorf("%s belongs to the host's system, which containers cannot see; remove `%[1]s:%s`, or %s", source, m.Target, useProcess)
-	case rule.meaning == "":
-		s.project.undecided = append(s.project.undecided, source)
-	case rule.meaning == meansReplicate:
-		return s.dataVolume(m)
+	case rule.meaning == "" || rule.meaning == meansReplicate:
+		return s.travellingPath(m, rule)
 	default:
 		s.hostMount(source, m, rule)
 	}
 
+	return nil
+}
+
+// travellingPath translates the mount of a host's path that is not tied to one host or to a share.
+func (s *service) travellingPath(m types.ServiceVolumeConfig, rule pathRule) error {
+	if isCopy, err := s.copyFromHost(m, rule); isCopy || err != nil {
+		return err
+	}
+	if rule.meaning == meansReplicate {
+		return s.dataVolume(m)
+	}
+
+	s.project.undecided = append(s.project.undecided, filepath.ToSlash(m.Source))
 	return nil
 }
 
@@ -243,7 +254,8 @@ func (p *Project) reportUndecided() {
 	}
 	for _, source := range sources {
 		if workload.IsSystemPath(source) {
-			lines = append(lines, source+" is in a system directory, so replicate it, or copy it into the project.")
+			lines = append(lines, source+" is in a system directory, so replicate it, or copy it into the project.",
+				"If all its mounts have :ro, run the command on the host that has it. The path then needs no line.")
 		}
 	}
 

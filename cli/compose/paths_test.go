@@ -35,7 +35,7 @@ func expectConversion(t *testing.T, project, parts string) {
 }
 
 func TestAbsolutePathIsNotReadOnThisMachine(t *testing.T) {
-	_, _, problems := convert(t, oneService(`volumes: ["`+t.TempDir()+`:/a:ro", "/etc/passwd:/b:ro"]`), nil)
+	_, _, problems := convert(t, oneService(`volumes: ["`+t.TempDir()+`:/a:ro", "/etc/passwd:/b"]`), nil)
 	if !strings.Contains(problems, "cannot tell where these paths are: /etc/passwd, /") {
 		t.Error(problems)
 	}

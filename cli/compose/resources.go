@@ -75,6 +75,7 @@ func (p *Project) PartialService(name string) (_ workload.Block, ok bool) {
 		s := p.translatePartly(config, p.files)
 		s.extend()
 		if blocks, err := workload.Parse(p.file, []byte(s.text())); err == nil {
+			s.markHostCopies(blocks[0])
 			return blocks[0], true
 		}
 	}

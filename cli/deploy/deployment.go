@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -27,6 +28,8 @@ type Deployment struct {
 	NeedsSnapshots bool
 	// AfterSnapshots, if set, changes data before the workloads are written.
 	AfterSnapshots func(*Change) error
+	// AfterRelease, if set, runs once the workloads are written, however they fare.
+	AfterRelease func(*Change) error
 
 	Summary    string // replaces the list of changes
 	RollbackTo uint32 // see api.Release
@@ -92,10 +95,17 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 	if err := d.Record(s); err != nil {
 		return err
 	}
+
+	// The services must get their data even if this step fails.
+	var late error
+	if d.AfterRelease != nil {
+		late = d.AfterRelease(c)
+	}
+
 	if err := filler.FillRemaining(ctx, s); err != nil {
 		return err
 	}
-	return d.Finish(ctx, s, d.Wait)
+	return cmp.Or(d.Finish(ctx, s, d.Wait), late)
 }
 
 func (d *Deployment) printActions(a *client.App) {

@@ -3,6 +3,7 @@ package filetree
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -30,6 +31,9 @@ func read(source, target string, hidden []string) ([]workload.File, error) {
 	return t.files, err
 }
 
+// ErrTooLarge means that a source has too many files or bytes for a copy.
+var ErrTooLarge = errors.New("exceeds the limit")
+
 // Check returns an error unless a file can be sent, given the number and the size of those before it.
 func Check(name string, info fs.FileInfo, files int, bytes int64) error {
 	if info.Mode().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0 {
@@ -38,8 +42,8 @@ func Check(name string, info fs.FileInfo, files int, bytes int64) error {
 
 	isTooLarge := info.Size() > workload.FileSizeMax || bytes+info.Size() > workload.EnvironmentSizeMax
 	if isTooLarge || files >= workload.EnvironmentFilesMax {
-		return fmt.Errorf("%s exceeds the limit of %d files, %d MiB each and %d MiB in total; put the files in the image or in a volume",
-			name, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20)
+		return fmt.Errorf("%s %w of %d files, %d MiB each and %d MiB in total; put the files in the image or in a volume",
+			name, ErrTooLarge, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20)
 	}
 
 	return nil

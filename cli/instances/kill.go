@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/edits"
 	"colloid.net/cli/exit"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
@@ -33,17 +34,23 @@ must allow this, as for "colloid exec". To end a service, use "colloid stop".`,
 			}
 
 			var replicas []client.Replica
+			var unsent error
 			err = a.With(func(s *client.Session) error {
 				replicas, err = startedReplicas(s, services)
+
+				var keys []string
 				for _, r := range replicas {
+					keys = append(keys, r.Key)
 					check(s, []string{r.Key}, nil)
 				}
+
+				unsent = edits.Send(command.Context(), s, keys, edits.InPlace)
 				return err
 			})
 			if err != nil {
 				return err
 			}
-			return sendSignal(command.Context(), a, replicas, signal)
+			return edits.After(a, unsent, sendSignal(command.Context(), a, replicas, signal))
 		},
 	}
 

@@ -89,6 +89,7 @@ func (st *Step) inherit(stored Stored) {
 	if st.Recreates {
 		spec.Recreation++
 	}
+	st.undoEdits(old)
 
 	st.Spec = WithOutdatedWrites(spec, func(name string) uint64 {
 		at := slices.IndexFunc(old.DependsOn, func(d workload.Dependency) bool { return d.Name == name })
@@ -220,7 +221,7 @@ func (p *planner) compare(st *Step) {
 	}
 
 	differs := func(old *workload.Spec) bool { return !workload.SameDefinition(old, st.Spec) }
-	st.isRedefined = len(stored.Specs) == 0 || slices.ContainsFunc(stored.Specs, differs)
+	st.isRedefined = len(stored.Specs) == 0 || st.undoesEdits || slices.ContainsFunc(stored.Specs, differs)
 }
 
 // retry returns the result of a workload whose definition stays. It is written again if its rollout or its run has failed.

@@ -108,6 +108,11 @@ type Desired struct {
 	// OldFiles has the anonymous volumes that would hide files of a new image. Renews names those that are emptied instead.
 	OldFiles []OldFiles
 	Renews   []string
+	// Copies has the files and directories of this host that Environment includes.
+	Copies []Copy
+	// CoversEdits is the digest of stored files whose edits the definition keeps or supersedes. LostEdits has the paths of others.
+	CoversEdits [32]byte
+	LostEdits   []string
 	// Duplicates is the key of the service whose own program a one-off job runs, or "".
 	Duplicates string
 }

@@ -52,6 +52,7 @@ var guards = []guard{
 	{code: CodeVolumeDropped, level: LevelRefuse, concerns: isRedefined, check: checkDroppedVolumes, accept: accept.DropVolume},
 	{code: CodeVolumeMissing, level: LevelRefuse, concerns: isRedefined, check: checkExternalVolumes, accept: accept.NewVolume},
 	{code: CodeOldFiles, level: LevelRefuse, concerns: isRedefined, check: checkOldFiles, accept: accept.OldFiles},
+	{code: CodeEditDiscarded, level: LevelRefuse, concerns: isRedefined, check: checkEdits, accept: accept.DiscardEdits},
 	{code: CodeVolumeScaled, level: LevelRefuse, concerns: isWritten, check: checkSharedImageVolumes, sparesRestores: true},
 
 	{code: CodeSecondWriter, level: LevelRefuse, concerns: isRedefined, check: checkSecondWriter},

@@ -57,6 +57,7 @@ type Step struct {
 
 	previous    []revision // the values that the step replaces
 	isRedefined bool       // more changes than the number of replicas and the state
+	undoesEdits bool       // it has the stored release's files, or other edits of those
 	awaitsForce bool       // only a conflict keeps the definition from being written
 }
 

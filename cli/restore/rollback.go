@@ -73,9 +73,11 @@ If "colloid run" has used a newer image during the release's last hour, as for a
 data from before the first such job.
 
 Jobs such as migrations do not run again, and no service waits for them. Each service keeps its current number of
-replicas. Secrets keep their current values; this covers the files under /run/secrets, the variables of secret
-lines and the auth= of routes. With --with-data, the command asks about secrets that have changed. A script must then
-pass --restore-secrets or --keep-secrets.`,
+replicas. Secrets keep their current values; this covers the files under /run/secrets, the files with a PEM certificate
+or key, the variables of secret lines and the auth= of routes. With --with-data, the command asks about secrets that have changed.
+A script must then pass --restore-secrets or --keep-secrets.
+
+To undo the edits of mounted files that a host has sent since the current release, name that release.`,
 		Example:           "  colloid rollback shop --wait\n  colloid rollback shop 12 --with-data --yes",
 		Args:              cobra.MaximumNArgs(2),
 		ValidArgsFunction: a.CompleteKeys,
@@ -378,13 +380,30 @@ func (r *rollback) prepare(s *client.Session, registers *client.Registers, revis
 	r.sealed[d.Key] = kept.Changes
 	for _, name := range kept.Rotated {
 		r.noteSecret(d.Key, name)
-		if !r.restoreSecrets {
-			d.Spec.EnvironmentDigest = kept.Digest
-		}
+	}
+
+	if len(kept.Rotated) > 0 && !r.restoreSecrets {
+		d.Spec = withKeptFiles(d.Spec, present, kept)
 	}
 
 	d.Spec = r.keepPasswords(d, present)
 	return d, nil
+}
+
+// withKeptFiles returns an old spec with the secrets and certificates of the present one. A certificate that has come as an edit stays
+// one, so that no deploy from another machine discards it unasked.
+func withKeptFiles(old, present *workload.Spec, kept api.KeptSecrets) *workload.Spec {
+	if !present.HasEdit() || !kept.IsEdit {
+		spec := *old
+		spec.EnvironmentDigest = kept.Digest
+		return &spec
+	}
+
+	spec := old.Edited(kept.Digest, false)
+	if kept.Digest == present.EnvironmentDigest && old.ReleaseEnvironment() == present.ReleaseEnvironment() {
+		spec.Edit = present.Edit // nothing needs to be written for the files
+	}
+	return spec
 }
 
 // keepPasswords treats the auth= of a workload's routes as secrets, because the old password may have leaked. present may be nil.

@@ -47,6 +47,13 @@ func Local(view *trust.View) *Verified {
 	return &Verified{Store: view.Store, IsConfirmed: true, localCell: view.Cell, isChecked: true, isSettled: view.Settled}
 }
 
+// Pinned is like [Views] for the cell on this machine, when that cell is not believed.
+func Pinned(root trust.Key, prefix string, view *trust.View) *Verified {
+	v := Views(root, prefix, []*trust.View{view})
+	v.localCell = view.Cell
+	return v
+}
+
 // Empty returns the state of a view's cluster before its first roster.
 func Empty(view *trust.View) *Verified {
 	return &Verified{Store: trust.Store{Cluster: view.Cluster}, localCell: view.Cell, isChecked: true}

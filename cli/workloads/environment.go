@@ -2,20 +2,23 @@ package workloads
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"path/filepath"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/edits"
 	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
 )
 
 // fetchSources reads a block's secrets and files into the environment that the daemon will seal. Errors never include
 // their values.
-func fetchSources(a *client.App, project *filetree.Project, d *draft, block workload.Block) error {
+func (f fileFlags) fetchSources(a *client.App, d *draft, block workload.Block) error {
 	environment := new(workload.Environment)
 	for _, source := range block.Sources {
-		if err := addSource(a, project, environment, block, source); err != nil {
+		if err := f.fetchSource(a, d, environment, block, source); err != nil {
 			return fmt.Errorf("%s:%d: %s%s: %w", block.File, source.Line, source.Name, source.Path, err)
 		}
 	}
@@ -32,7 +35,7 @@ func fetchSources(a *client.App, project *filetree.Project, d *draft, block work
 		return fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
 	}
 
-	d.asSaved, err = encodeAsSaved(project, environment, block)
+	d.asSaved, err = encodeAsSaved(d.files, environment, block)
 	if err != nil {
 		return fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
 	}
@@ -40,6 +43,24 @@ func fetchSources(a *client.App, project *filetree.Project, d *draft, block work
 	d.Environment = plain
 	d.Spec.EnvironmentDigest = [32]byte{1} // a placeholder, until the hosts have agreed on the digest
 	return nil
+}
+
+// fetchSource is like addSource, and also covers the paths of a host. On a host, it notes the copies of a Compose service.
+func (f fileFlags) fetchSource(a *client.App, d *draft, to *workload.Environment, block workload.Block, source workload.Source) error {
+	if source.Origin == compose.FromHost {
+		found, err := f.hostCopies.of(cmp.Or(f.template, block.Name), source)
+		to.Files = append(to.Files, found.files...)
+		d.Copies = append(d.Copies, found.Copy)
+		return err
+	}
+
+	before := len(to.Files)
+	err := addSource(a, d.files, to, block, source)
+	isCopy := source.Path != "" && (source.Origin == workload.FromFile || source.Origin == workload.FromDirectory)
+	if err != nil || !isCopy || f.opened == nil || !edits.MayBeHost(a) {
+		return err
+	}
+	return d.noteCopy(f.opened, block, source, to.Files[before:])
 }
 
 // addSource reads one secret, file or directory of a block into an environment.

@@ -48,6 +48,10 @@ type fileFlags struct {
 	// copiesProject is set by --data-from.
 	copiesProject bool
 	original      string // the value of that flag
+	// adoptsPaths turns the volumes that stand for read-only absolute paths into copies.
+	adoptsPaths bool
+	hostCopies  *hostCopies // those of the project that has been placed, or nil
+	template    string      // the workload on which a one-off job is based
 	// selfContained keeps the configuration from reading this machine's files and variables.
 	selfContained bool
 	// build, if not nil, builds and pins the images of a Compose project once it is known to be valid.
@@ -138,6 +142,7 @@ type draft struct {
 	resolved     *operator.Resolved // the argument of pin, or nil
 	vouched      []string           // see signedImages
 	project      *placedProject     // nil unless it is a Compose service
+	hostCopies   *hostCopies        // see fileFlags
 	asSaved      []byte             // see encodeAsSaved
 	unmounted    []string           // the VOLUMEs of its image at which it mounts nothing
 
@@ -177,6 +182,12 @@ func (f fileFlags) complete(ctx context.Context, s *client.Session, all []draft)
 
 	for i := range all {
 		if err := all[i].mountImageVolumes(s); err != nil {
+			return goal, nil, err
+		}
+		if err := all[i].admitCopies(s); err != nil {
+			return goal, nil, err
+		}
+		if err := all[i].reviewEdits(s, stored.Get(bases[i])); err != nil {
 			return goal, nil, err
 		}
 		if bases[i] != all[i].Key {
@@ -248,9 +259,10 @@ func (f fileFlags) scan(a *client.App, fill *volumes.Fill, files *filetree.Proje
 	return source.Refusal, nil
 }
 
-// importsPaths reports whether a volume of the workload stands for a path of a host.
+// importsPaths reports whether a volume or a copy of the workload stands for a path of a host.
 func (d draft) importsPaths() bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(d.Sources)), func(s plan.Source) bool { return s.IsOnHost })
+	hasCopy := slices.ContainsFunc(d.Copies, func(c plan.Copy) bool { return c.IsImported || c.IsKept })
+	return hasCopy || slices.ContainsFunc(slices.Collect(maps.Values(d.Sources)), func(s plan.Source) bool { return s.IsOnHost })
 }
 
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
@@ -366,7 +378,7 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (draft, err
 	}
 
 	files := f.sourcesOf(a, block.File)
-	d.files = files
+	d.files, d.hostCopies = files, f.hostCopies
 	d.Sources = map[string]plan.Source{}
 	for _, fill := range block.Fills {
 		if fill.IsOnHost {
@@ -389,7 +401,7 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (draft, err
 	if err := fillDigest(a, &d, !a.IsRemote() && !f.selfContained); err != nil {
 		return d, fmt.Errorf("%s: %w", d.Place, err)
 	}
-	if err := fetchSources(a, files, &d, block); err != nil {
+	if err := f.fetchSources(a, &d, block); err != nil {
 		return d, err
 	}
 	if err := workload.CheckKey(d.Key, d.Spec); err != nil {

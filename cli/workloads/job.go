@@ -102,6 +102,7 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 				// An image's VOLUME may have given the service another kind.
 				basis = cmp.Or(deploy.KeyOf(flags.project.stored, block.Name), basis)
 				flags.project.unshareAnonymous(block)
+				flags.files.hostCopies, flags.files.template = flags.project.hostCopies, block.Name
 			}
 			flags.makeJob(a, &block, arguments)
 			token := rand.Text()
@@ -313,6 +314,7 @@ func warnOfDataDirectories(a *client.App, job draft) {
 func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(*client.Replica) error) error {
 	var filler *volumes.Filler
 	err := a.With(func(s *client.Session) (err error) {
+		f.project.sendEdits(ctx, s)
 		if err := f.startDependencies(ctx, s); err != nil {
 			return err
 		}

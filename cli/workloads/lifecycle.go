@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/edits"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
 	"colloid.net/cli/plan"
@@ -192,18 +193,11 @@ func act(ctx context.Context, a *client.App, action plan.Action, arguments []str
 			return err
 		}
 
-		replaced, err := offerChangedCopies(ctx, s, keys, wait)
-		if err != nil {
-			return err
-		}
-
+		// A watchdog's restart must take place even if it gets the old files.
+		unsent := edits.Send(ctx, s, keys, action == plan.Restart)
 		WarnOfLocalFiles(s, keys, nil)
-		keys = slices.DeleteFunc(keys, func(key string) bool { return action == plan.Restart && slices.Contains(replaced, key) })
-		if len(keys) == 0 {
-			return nil
-		}
 
-		return t.run(ctx, s, action, keys, wait)
+		return edits.After(s.App, unsent, t.run(ctx, s, action, keys, wait))
 	})
 }
 
@@ -365,6 +359,23 @@ replaces the replica in the meantime. Host policy must allow this, as for "collo
 }
 
 func restartReplica(ctx context.Context, a *client.App, name string, wait deploy.WaitFlags) error {
+	var unsent error
+	if edits.MayBeHost(a) {
+		err := a.With(func(s *client.Session) error {
+			target, _, err := client.FindReplica(a, s, name)
+			if err == nil {
+				unsent = edits.Send(ctx, s, []string{target.Key}, edits.InPlace)
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return edits.After(a, unsent, restartInPlace(ctx, a, name, wait))
+}
+
+func restartInPlace(ctx context.Context, a *client.App, name string, wait deploy.WaitFlags) error {
 	before, err := instances.Restart(ctx, a, name)
 	if err != nil {
 		return err

@@ -1,7 +1,6 @@
 package workloads
 
 import (
-	"context"
 	"os"
 	"regexp"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/edits"
 	"colloid.net/cli/live"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
@@ -19,8 +19,8 @@ import (
 )
 
 // Under Docker, a container shares a bind mount with the operator. Here it has a copy or a volume, so a script that uses the local
-// path would succeed with the wrong files. These warnings never fail a command. Only an operator at a terminal is asked whether
-// to send a changed copy, because a watchdog's `restart` must not undo a rollback.
+// path would succeed with the wrong files. These warnings never fail a command. They leave out the copies of a host, whose
+// changes package edits sends.
 
 // localService is a deployed service that mounts files of this machine.
 type localService struct {
@@ -165,7 +165,10 @@ func (l localFiles) warnOfChangedCopies() {
 
 // changedCopies returns local paths of which at least one differs from its deployed copy, or nil.
 func (l localFiles) changedCopies(service localService) (paths []string) {
-	if len(service.Sources) == 0 || l.session.Reveal(service.stored) != nil {
+	if service.deployed.HasEdit() { // a host has newer files, which `up` here would discard
+		return nil
+	}
+	if len(service.Sources) == 0 || edits.IsRecorded(l.session.App, service.Name) || l.session.Reveal(service.stored) != nil {
 		return nil
 	}
 
@@ -175,7 +178,7 @@ func (l localFiles) changedCopies(service localService) (paths []string) {
 	for _, source := range service.Sources {
 		target := source.Name + source.Path
 		isPart := func(name string) bool { return strings.HasPrefix(plan.SealedPath(name)+"/", target+"/") }
-		if !slices.ContainsFunc(entry.Sealed, isPart) {
+		if source.Origin == compose.FromHost || !slices.ContainsFunc(entry.Sealed, isPart) {
 			continue
 		}
 		if err := addSource(l.session.App, l.project.Sources(), local, service.Block, source); err != nil {
@@ -205,71 +208,4 @@ func (l localFiles) changedCopies(service localService) (paths []string) {
 		return nil
 	}
 	return paths
-}
-
-// offerChangedCopies asks an operator at a terminal whether to send the changed copies of some services, and deploys those as one
-// release. It returns the keys of the services whose containers that release replaces.
-func offerChangedCopies(ctx context.Context, s *client.Session, keys []string, wait deploy.WaitFlags) (replaced []string, err error) {
-	if !s.App.IsInteractive() {
-		return nil, nil
-	}
-
-	l := findLocalFiles(s, keys)
-	var goal plan.Goal
-	for _, service := range l.services {
-		paths := l.changedCopies(service)
-		if len(paths) == 0 {
-			continue
-		}
-
-		d, err := l.withLocalCopies(service)
-		if err != nil {
-			continue // the warning remains
-		}
-		if s.App.Ask("Send the local %s to %s, which gets new containers? [y/N]", strings.Join(paths, " and "), service.Name) == client.Yes {
-			goal.Workloads = append(goal.Workloads, d)
-		}
-	}
-	if len(goal.Workloads) == 0 {
-		return nil, nil
-	}
-
-	release := &deploy.Deployment{Flags: deploy.Flags{Wait: wait}, File: l.project.Files[0]}
-	err = release.Run(ctx, s, goal)
-	for _, st := range release.Steps {
-		if st.Result.IsWrite() && st.Spec.Replicas > 0 {
-			replaced = append(replaced, st.Key)
-		}
-	}
-	return replaced, err
-}
-
-// withLocalCopies returns a deployed service with the local versions of the files that it has. All else stays as it is deployed,
-// including the secrets that only the hosts have.
-func (l localFiles) withLocalCopies(service localService) (plan.Desired, error) {
-	entry := client.LiveValues(service.stored)[0]
-	local := &workload.Environment{Launch: entry.Launch}
-	for _, source := range service.Sources {
-		isPart := func(name string) bool { return workload.IsWithin(plan.SealedPath(name), source.Path) }
-		isCopied := func(copied workload.Source) bool { // a directory replaces all below it
-			isCopy := copied.Origin == workload.FromFile || copied.Origin == workload.FromDirectory
-			return isCopy && copied.Path != "" && workload.IsWithin(source.Path, copied.Path)
-		}
-		if source.Path == "" || !slices.ContainsFunc(service.Sources, isCopied) || !slices.ContainsFunc(entry.Sealed, isPart) {
-			continue
-		}
-		if err := addSource(l.session.App, l.project.Sources(), local, service.Block, source); err != nil {
-			return plan.Desired{}, err
-		}
-	}
-
-	spec := *service.deployed
-	d := plan.Desired{
-		Key: service.stored.Key, Spec: &spec, Origin: plan.FromCluster, Place: placeOf(service.Block), IsInspected: true,
-		Launch: entry.Launch, Base: spec.EnvironmentDigest,
-	}
-
-	var err error
-	d.Environment, err = workload.EncodeEnvironment(local)
-	return d, err
 }

@@ -135,6 +135,7 @@ func takeFromDocker(m *move.Move, all []draft) error {
 			}
 			d.Notes = slices.Delete(d.Notes, at, at+1) // the plan of the move names the image
 		}
+		m.AdmitCopies(&d.Desired)
 		d.Sources = nil // the move reads them as root, once Docker has stopped
 	}
 	return nil

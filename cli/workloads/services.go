@@ -167,7 +167,7 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 	}
 
 	goal.Orphans = f.project.orphans()
-	d := deploy.Deployment{Sources: sources}
+	d := deploy.Deployment{Sources: sources, AfterRelease: recordCopies(ctx, s)}
 	d.Wait.Timeout = fillTimeout
 	err = d.Run(ctx, s, goal)
 	noteStale(s.App, f.project, d.Filled, nil)
@@ -189,7 +189,7 @@ func (f *jobFlags) warnOfDependencies(ctx context.Context, s *client.Session) {
 	}
 
 	for _, st := range steps {
-		if st.IsRedefined() {
+		if st.IsRedefined() && !st.OnlyAdoptsEdits() {
 			s.App.Talk("warning: the dependency %s keeps its deployed version, which differs from the Compose file"+remedy, st.Name())
 		} else {
 			deploy.WarnOfUnrepeatedJob(s.App, st)

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/compose"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/docker/move"
+	"colloid.net/cli/edits"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/logs"
 	"colloid.net/internal/workload"
@@ -89,6 +90,8 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 	set.StringToIntVar(&f.files.scale, "scale", nil, "run `SERVICE=NUMBER` containers; may be repeated")
 	set.Uint32Var(&f.waitSeconds, "wait-timeout", 0, "like --timeout, in `SECONDS`")
 	set.Bool("quiet-pull", false, "do not list the layers of a download, which is the default")
+	set.BoolVar(&f.files.adoptsPaths, "adopt-paths", false, "make copies of the read-only absolute paths that an earlier version has imported")
+	set.Lookup("adopt-paths").Hidden = true
 	f.move.register(a, command)
 	a.RegisterAccept(command, accept.BehindEdge)
 	command.MarkFlagsMutuallyExclusive("build", "no-build")
@@ -145,6 +148,10 @@ func (f *upFlags) deploy(ctx context.Context, a *client.App, project *compose.Pr
 		return f.finishMove(ctx, a, set, placed, all)
 	}
 
+	// The old containers must not get the new files while an image is being built.
+	resumeEdits := edits.Pause(a, project.Name)
+	defer resumeEdits()
+
 	if err := f.build.buildNeeded(ctx, a, placed, all); err != nil {
 		return err
 	}
@@ -152,6 +159,7 @@ func (f *upFlags) deploy(ctx context.Context, a *client.App, project *compose.Pr
 	noteMissingDirectories(a, placed, all)
 	began := time.Now()
 	err = f.apply(ctx, a, f.files, placed, all)
+	resumeEdits()
 	if !f.DryRun {
 		listFirstDeploy(ctx, a, placed)
 	}

@@ -18,6 +18,8 @@ var otherFiles = map[string]string{
 	"cli/filetree/":                 "it is the one reader of a project's files",
 	"cli/host/":                     "the state and the settings of the local cell",
 	"cli/docker/movedlist/":         "the host's list and links",
+	"cli/edits/host.go":             "the host's records and its pinned key",
+	"cli/edits/lock_linux.go":       "the locks of those records",
 	"cli/docker/engine/":            "Docker's settings",
 	"cli/docker/move/":              "the kernel's tables of sockets and addresses",
 	"cli/docker/units/":             "the files of root's units, of which it shows only calls of Compose",

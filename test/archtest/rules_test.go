@@ -93,6 +93,7 @@ var layers = [][]string{
 	{"cli/client"},
 	{"cli/logs", "cli/volumes"},
 	{"cli/deploy"},
+	{"cli/edits"},
 	// The CLI's libraries end here, and its commands begin.
 	{"cli/contexts", "cli/host", "cli/instances", "cli/docker/hostsetup", "cli/network", "cli/volumecmd"},
 	{"cli/images", "cli/live"},

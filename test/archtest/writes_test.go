@@ -11,6 +11,7 @@ var workloadWriters = map[string][]string{
 	"NewWorkloadWriter": {"cli/deploy"},
 	"DeleteStray":       {"cli/deploy"},
 	"Atomically":        {"cli/deploy"},
+	"WriteEdit":         {"cli/edits/sender.go"},
 	"WriteRestoreStep":  {"cli/restore/cluster.go", "cli/docker/move"},
 
 	// The relay passes requests on.

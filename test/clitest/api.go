@@ -60,6 +60,12 @@ func (c *Cluster) answer(host string, code api.Code, payload []byte) ([]byte, er
 		return reply(c, host, "digest key", DigestKey(string(payload)))
 	case api.CodeEnvironment:
 		return c.seal(host, payload)
+	case api.CodeBackupEnvironment:
+		return c.body(payload)
+	case api.CodeEditState:
+		return c.editState(string(payload))
+	case api.CodeNoteEdits:
+		return nil, c.noteEdits(payload)
 	case api.CodeKeepSecrets:
 		return c.keepSecrets(host, payload)
 	case api.CodeReleases:

@@ -84,6 +84,7 @@ func (s State) Clone() State {
 type Cluster struct {
 	State
 	Runnerd Runnerd
+	Edits   Edits
 	Socket  string // the local cell's API
 
 	// The replies of the hosts.

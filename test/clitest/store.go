@@ -285,6 +285,7 @@ func (c *Cluster) keepSecrets(host string, payload []byte) ([]byte, error) {
 
 	old := c.environment(request.Old)
 	kept := api.KeptSecrets{Digest: request.Old, Launch: old.Launch, Rotated: old.KeepSecrets(c.environment(request.Present))}
+	kept.IsEdit = old.CheckEdit(c.environment(request.Old)) == nil
 	if len(kept.Rotated) > 0 {
 		kept.Digest = c.keep(host, request.Key, old)
 	}

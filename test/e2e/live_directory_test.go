@@ -101,9 +101,9 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 	})
 
 	h.step("a changed copy", func() {
-		h.asAdmin("cd notes; echo goodbye | sudo tee motd; colloid restart", "keeps its deployed copy")
-		h.shell("echo y | ssh -tt admin@host1 'cd notes; colloid restart'", "Send the local", "release 2")
+		h.asAdmin("cd notes; echo goodbye | sudo tee motd; colloid restart")
 		await("docker compose logs", "and goodbye")
+		h.asAdmin("cd notes; colloid up -d", "release 2")
 	})
 
 	h.step("a shell is inside during a rollback", func() {
@@ -118,7 +118,7 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 	h.step("no other daemon sees a directory", func() {
 		in(`for top in /opt /srv /home/admin /mnt /data; do install -D -m 644 /dev/null $top/project/data/secret; done
 			for unit in /usr/lib/systemd/system/colloid-*.service; do
-				case $unit in *-runnerd.* | *-mountd.* | *-guard.*) continue ;; esac
+				case $unit in *-runnerd.* | *-mountd.* | *-guard.* | *-edits.*) continue ;; esac
 				grep -E '^(RootDirectory|MountAPIVFS|Bind|ProtectHome|TemporaryFileSystem)' $unit >/run/settings
 				printf '[Service]\nType=oneshot\nBindReadOnlyPaths=/usr/bin /usr/lib -/usr/lib64 -/lib -/lib64\n%s\n%s\n' "$(cat /run/settings)" \
 					'ExecStart=/usr/bin/sh -c "! ls /*/project/data /home/*/project/data /home/*/notes/data 2>&1 | grep -v cannot"' >/run/systemd/system/probe.service

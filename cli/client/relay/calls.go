@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -46,6 +47,8 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 		isAllowed = err == nil && c.hasWorkload(request.Key)
 	case api.CodeDigestKey:
 		isAllowed = c.hasWorkload(string(payload))
+	case api.CodeBackupEnvironment: // the key could as well deploy a program that prints them
+		isAllowed = len(payload) > sha256.Size && c.hasWorkload(string(payload[sha256.Size:]))
 	case api.CodeVIPs:
 		addresses := strings.Fields(string(payload))
 		isAllowed = len(addresses) > 0 && len(keep(addresses, c.hasVIP)) == len(addresses)

@@ -36,9 +36,10 @@ var deployCalls = map[api.Code]func(project string) []byte{
 	api.CodeNotePull:      func(project string) []byte { return append([]byte{byte(api.PullUnanswered)}, keyIn(project)...) },
 	api.CodeRestorePlan:   func(project string) []byte { return []byte(project + ".0000000000000001") },
 
-	api.CodeStatement:   func(project string) []byte { return rangeOf(string(keyIn(project))).Encode() },
-	api.CodeEnvironment: func(project string) []byte { return api.EnvironmentRequest{Key: string(keyIn(project))}.Append(nil) },
-	api.CodeKeepSecrets: func(project string) []byte { return fmt.Appendf(nil, `{"key": %q}`, keyIn(project)) },
+	api.CodeStatement:         func(project string) []byte { return rangeOf(string(keyIn(project))).Encode() },
+	api.CodeEnvironment:       func(project string) []byte { return api.EnvironmentRequest{Key: string(keyIn(project))}.Append(nil) },
+	api.CodeKeepSecrets:       func(project string) []byte { return fmt.Appendf(nil, `{"key": %q}`, keyIn(project)) },
+	api.CodeBackupEnvironment: func(project string) []byte { return append(make([]byte, 32), keyIn(project)...) },
 	api.CodeRecordRelease: func(project string) []byte {
 		return fmt.Appendf(nil, `{"project": "shop", "revisions": [{"key": %q}]}`, keyIn(project))
 	},

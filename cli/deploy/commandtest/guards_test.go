@@ -94,6 +94,11 @@ func scenarios() []scenario {
 			before: db("file /conf from literal a"), after: db("volume conf /conf from=conf"), through: []string{apply, fromFile},
 		},
 		{
+			code: plan.CodeEditDiscarded, level: refuse, says: "would discard the changes",
+			before: db("file /conf from literal a"), after: db("file /conf from literal b"),
+			through: []string{apply, dryRun, apply + " --force"}, spares: []string{apply + " --accept discard-edits"},
+		},
+		{
 			code: plan.CodeVIPTarget, level: refuse, says: "targets port 81",
 			before: db("port 80"), after: db("port 80; " + vip + " target=81"), through: updates, spares: forced,
 		},
@@ -400,6 +405,8 @@ func (s scenario) deployBefore(t *testing.T) clitest.State {
 		l.Store.Heads[key] = []*trust.Statement{trusttest.Sign(l.Store, "stranger", key, l.Store.Heads[key][0].Value)}
 	case plan.CodeDataHidden, plan.CodeDataLeft: // a later image has declared it
 		l.change(l.WorkloadKeys()[0], func(spec *workload.Spec) { spec.ImageVolumes = []string{"/cache"} })
+	case plan.CodeEditDiscarded:
+		l.Edit(key, "/conf", "edited")
 	case plan.CodeOldFiles:
 		l.must(down, s.before)
 	case plan.CodeHostReplaced:

@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/edits"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
@@ -283,6 +284,10 @@ func (set *Set) copyData(ctx context.Context, s *client.Session, steps []*plan.S
 		}
 	}
 
+	if err := edits.Record(ctx, s, steps, edits.Always); err != nil {
+		return err
+	}
+
 	var fillers []*volumes.Filler
 	for _, m := range set.members {
 		fillers = append(fillers, m.fillerOf(m.proposal.change, d))
@@ -299,6 +304,9 @@ func (set *Set) copyData(ctx context.Context, s *client.Session, steps []*plan.S
 		if err := fillAll(ctx, s, filler); err != nil {
 			return err
 		}
+	}
+	if err := refreshCopies(ctx, s, steps); err != nil {
+		return err
 	}
 	if err := set.disableDocker(ctx, stoppedAt); err != nil {
 		return err

@@ -1,0 +1,247 @@
+package edits
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/paths"
+	"colloid.net/cli/plan"
+	"colloid.net/internal/safepath"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trustfile"
+	"colloid.net/internal/workload"
+)
+
+// record lists the copies of one workload whose sources are on this host. Only root reads it, because a hash lets anyone test
+// guesses of a secret.
+type record struct {
+	Key         string     `json:"key"`
+	Project     string     `json:"project"`
+	Incarnation uint16     `json:"incarnation,omitempty"` // see workload.State
+	Copies      []followed `json:"copies"`
+}
+
+func (r *record) name() string { return client.NameOf(r.Key) }
+
+// followed is a copy, and the progress of its latest edit.
+type followed struct {
+	plan.Copy
+	SentIn     string    `json:"sent_in,omitempty"` // the digest of the environment that has first had Hash
+	Seen       string    `json:"seen,omitempty"`    // another hash, which the timer has found at each tick since SeenAt
+	SeenAt     time.Time `json:"seen_at,omitzero"`
+	WaitsSince time.Time `json:"waits_since,omitzero"` // zero unless the source differs from Hash
+}
+
+// summary is the part of a copy's record that everyone may read. With it, a command finds out quickly, and without being root,
+// that it has nothing to send.
+type summary struct {
+	Source string   `json:"source"`
+	Target string   `json:"target"`
+	Hidden []string `json:"hidden,omitempty"`
+	// Stamp is the source's [filetree.Stamp] when the containers were last known to have its files, or empty.
+	Stamp string `json:"stamp,omitempty"`
+}
+
+// The files of the directory. The first two are named after a workload, and the others after a project.
+const (
+	suffixRecord    = ".json"
+	suffixSummaries = ".sources"
+	suffixSending   = ".send-lock"
+	suffixDeploying = ".up-lock"
+)
+
+type lockKind int
+
+const (
+	shared lockKind = iota
+	exclusive
+	exclusiveIfFree // fails with errDeploying
+)
+
+var errDeploying = errors.New("the project is being deployed")
+
+// host is this machine's directory of records. A cell in $COLLOID_DIR has a directory of its own.
+type host struct {
+	app       *client.App
+	directory string
+}
+
+func hostOf(a *client.App) host {
+	return host{a, filepath.Join(cmp.Or(a.Variable(paths.EnvironmentDirectory), paths.SystemDirectory), "copies")}
+}
+
+// MayBeHost reports, without asking a cell, whether this machine could have records.
+func MayBeHost(a *client.App) bool {
+	if a.Variable(paths.EnvironmentDirectory) != "" {
+		return runtime.GOOS == "linux" && a.Root // such a cell has no installed CLI for sudo to run
+	}
+	return client.ServiceInstalled()
+}
+
+// IsHere reports whether this machine's records concern the cluster of a session.
+func IsHere(s *client.Session) (bool, error) {
+	a := s.App
+	switch {
+	case !MayBeHost(a):
+		return false, nil
+	case a.Variable(paths.EnvironmentDirectory) != "":
+		return !a.IsRemote(), nil
+	case !a.IsRemote():
+		return s.Path == filepath.Join(paths.SystemRunDirectory, paths.SocketName), nil
+	}
+
+	id, _, err := s.LocalCell()
+	return id != "", err
+}
+
+// IsRecorded reports whether this host sends the edits of a workload. It needs no root.
+func IsRecorded(a *client.App, name string) bool {
+	if !MayBeHost(a) {
+		return false
+	}
+
+	_, err := os.Lstat(hostOf(a).path(name, suffixRecord))
+	return err == nil
+}
+
+// Sources returns, by target, the recorded sources of a workload's copies. It needs no root.
+func Sources(a *client.App, name string) map[string]string {
+	sources := map[string]string{}
+	if IsRecorded(a, name) {
+		for _, s := range hostOf(a).summaries(name) {
+			sources[s.Target] = s.Source
+		}
+	}
+	return sources
+}
+
+// Pause keeps the edits of a project from being sent until resume is called, which may happen more than once.
+func Pause(a *client.App, project string) (resume func()) {
+	if !a.Root || !MayBeHost(a) {
+		return func() {}
+	}
+
+	unlock, err := lock(hostOf(a).path(project, suffixDeploying), shared)
+	if err != nil {
+		return func() {} // the directory is missing, so there is nothing to send
+	}
+	return sync.OnceFunc(unlock)
+}
+
+func (h host) path(name, suffix string) string { return filepath.Join(h.directory, name+suffix) }
+
+// names returns the workloads that have a record.
+func (h host) names() (names []string, err error) {
+	entries, err := os.ReadDir(h.directory)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+
+	for _, entry := range entries {
+		if name, isRecord := strings.CutSuffix(entry.Name(), suffixRecord); isRecord && workload.ValidName(name) {
+			names = append(names, name)
+		}
+	}
+	return names, err
+}
+
+// load returns a workload's record, or nil.
+func (h host) load(name string) (*record, error) {
+	path := h.path(name, suffixRecord)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	r := new(record)
+	if json.Unmarshal(text, r) != nil || r.name() != name || !workload.ValidName(r.Project) {
+		return nil, fmt.Errorf("%s is damaged\n  To record the sources again, run `colloid up -d` as root in the project's directory.", path)
+	}
+	return r, nil
+}
+
+// summaries returns nil if the file is missing or damaged, as it may be after a power cut. The timer then writes it again.
+func (h host) summaries(name string) (all []summary) {
+	text, _ := os.ReadFile(h.path(name, suffixSummaries))
+	if json.Unmarshal(text, &all) != nil {
+		return nil
+	}
+	return all
+}
+
+// save stores a record, or removes one without copies. stamps has, by target, those for its summaries.
+func (h host) save(r *record, stamps map[string]string) error {
+	if len(r.Copies) == 0 {
+		return h.remove(r.name())
+	}
+
+	var summaries []summary
+	for _, c := range r.Copies {
+		summaries = append(summaries, summary{c.Source, c.Target, c.Hidden, stamps[c.Target]})
+	}
+
+	if err := writeIfChanged(h.path(r.name(), suffixRecord), r, 0o600, safepath.WriteFile); err != nil {
+		return err
+	}
+	return writeIfChanged(h.path(r.name(), suffixSummaries), summaries, 0o644, safepath.WriteFileUnsynced)
+}
+
+// writeIfChanged spares the disk a write at every tick.
+func writeIfChanged(path string, document any, mode os.FileMode, write func(string, []byte, os.FileMode) error) error {
+	text, err := json.MarshalIndent(document, "", "  ")
+	if err != nil {
+		return err
+	}
+
+	text = append(text, '\n')
+	if old, err := os.ReadFile(path); err == nil && string(old) == string(text) {
+		return nil
+	}
+	return write(path, text, mode)
+}
+
+func (h host) remove(name string) error {
+	for _, suffix := range []string{suffixRecord, suffixSummaries} {
+		if err := os.Remove(h.path(name, suffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// with connects to the host's cell, which it does not believe.
+func (h host) with(f func(*client.Session) error) error {
+	root, err := h.pinnedRoot()
+	if err != nil {
+		return err
+	}
+	return h.app.WithPinnedCell(root, f)
+}
+
+// pinnedRoot returns zero if the host pins no key.
+func (h host) pinnedRoot() (trust.Key, error) {
+	path := filepath.Join(cmp.Or(h.app.Variable(paths.EnvironmentDirectory), paths.SystemConfigDirectory), trustfile.PolicyName)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return trust.Key{}, nil
+	}
+	if err != nil {
+		return trust.Key{}, err
+	}
+
+	policy, err := trustfile.Parse(path, text)
+	return policy.Root, err
+}

@@ -1,0 +1,50 @@
+package edits
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"strings"
+
+	"colloid.net/cli/compose"
+	"colloid.net/cli/filetree"
+	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// problem describes a source that could not be sent.
+func (w *sender) problem(r *reading) api.EditProblem {
+	cause, remedy := "it keeps changing", ""
+	if r.err != nil {
+		cause, remedy, _ = strings.Cut(r.err.Error(), output.Detail)
+	}
+	if errors.Is(r.err, filetree.ErrTooLarge) {
+		cause, _, _ = strings.Cut(cause, ";") // the remedy is that for a first deploy
+	}
+
+	switch {
+	case isOverLimit(r.err) || r.err == nil:
+		remedy = adviseOnLimit(r.Named)
+	case errors.Is(r.err, errMissing):
+		remedy = "Put it back. If this host no longer has the project's files, delete " + w.path(w.name(), suffixRecord) + "."
+	case remedy == "":
+		remedy = "The host tries again every 30 seconds. To deploy the files as they are, run `colloid up -d` in the project's directory."
+	}
+	return api.EditProblem{Source: r.Source, Text: fmt.Sprintf("%s keeps its old copy of %s: %s", w.name(), r.Source, cause), Hint: remedy}
+}
+
+// adviseOnLimit returns the remedy for a source that is too large for a copy.
+func adviseOnLimit(source string) string {
+	if path.IsAbs(source) && workload.IsSystemPath(source) { // it could never be live
+		return "Mount only the subdirectories that the service needs, and run `colloid up -d`."
+	}
+	return "To make it a volume, add `" + compose.ReplicateLine(source) + "` at the top level of the Compose file, and run `colloid up -d`."
+}
+
+// note replaces this host's alarms about the workload.
+func (w *sender) note(problems []api.EditProblem) error {
+	payload, _ := json.Marshal(api.EditNote{Key: w.Key, Problems: problems}) // it has only strings
+	return w.session.Explain(w.Key, w.session.Call(api.CodeNoteEdits, payload, nil))
+}
