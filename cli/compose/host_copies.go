@@ -64,8 +64,13 @@ func (s *service) copyFromHost(m types.ServiceVolumeConfig, rule pathRule) (isCo
 	}
 
 	// Only the text of `colloid convert` depends on this guess.
+	isFile := path.Ext(c.Source) != ""
+	if info, err := os.Stat(m.Source); err == nil {
+		isFile = !info.IsDir()
+	}
+
 	origin := workload.FromDirectory
-	if info, err := os.Stat(m.Source); (err == nil && !info.IsDir()) || (err != nil && path.Ext(c.Source) != "") {
+	if isFile {
 		origin = workload.FromFile
 	}
 

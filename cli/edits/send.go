@@ -115,12 +115,16 @@ func (w *sender) sendNow(ctx context.Context, restarts bool) (messages []string,
 		}
 	}
 
+	before := w.spec
 	w.send(w.unsent())
 	for _, r := range w.unsent() {
 		p := w.problem(r)
 		messages = append(messages, p.Text+output.Detail+p.Hint)
 	}
-	if w.spec == nil || w.state.Obstacle != "" {
+
+	// While the hosts have gone back to other files, no wait would end.
+	isExpected := w.spec != before || (w.spec != nil && w.state.Files == w.spec.EnvironmentDigest)
+	if !isExpected {
 		return messages, nil
 	}
 

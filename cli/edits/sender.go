@@ -115,7 +115,7 @@ func (w *sender) readState() error {
 	return w.session.Explain(w.Key, w.session.Call(api.CodeEditState, []byte(w.Key), &w.state))
 }
 
-// unsent returns the readings that differ from what was last sent, or that have failed.
+// unsent returns the readings that differ from their records, or that have failed.
 func (w *sender) unsent() []*reading {
 	return slices.DeleteFunc(slices.Clone(w.readings), (*reading).isSent)
 }

@@ -76,7 +76,7 @@ func (h host) look(c *followed) *reading {
 	return r
 }
 
-// read returns the present files of a copy. Whoever can write to the project must not be able to have root send other files.
+// read returns the present files of a copy. A user who can write to the project must not be able to have root send other files.
 func (h host) read(c plan.Copy) ([]workload.File, error) {
 	now := c
 	err := Locate(&now)
@@ -111,7 +111,7 @@ func mayHaveMoved(before, now plan.Copy) bool {
 	return linker == "0" || (linker != "" && linker == owner)
 }
 
-// HostPath is what root has found at an absolute path that a service mounts.
+// HostPath is the content of an absolute path that a service mounts.
 type HostPath struct {
 	Copy        plan.Copy
 	Files       []workload.File

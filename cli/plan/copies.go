@@ -23,7 +23,7 @@ type Copy struct {
 	IsKept bool `json:"kept,omitempty"`
 	// IsImported is set for an absolute path that this host has not sent before.
 	IsImported bool `json:"-"`
-	// Consent says what the operator has yet to allow.
+	// Consent is the permission that the operator has yet to give.
 	Consent Consent `json:"-"`
 }
 
@@ -68,7 +68,7 @@ func (st *Step) OnlyAdoptsEdits() bool {
 	return len(st.previous) > 0 && !slices.ContainsFunc(st.previous, differs)
 }
 
-// checkEdits keeps a file from another machine from undoing what was changed on a host, such as a renewed certificate.
+// checkEdits keeps a file from another machine from undoing the edits on a host, such as a renewed certificate.
 func checkEdits(_ *judge, st *Step) []string {
 	losesEdit := func(old revision) bool {
 		return old.HasEdit() && old.EnvironmentDigest != st.Spec.EnvironmentDigest && old.EnvironmentDigest != st.CoversEdits

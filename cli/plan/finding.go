@@ -41,7 +41,7 @@ const (
 	CodeVolumeScaled     Code = "volume-scaled"     // a service with such a volume gets further containers
 	CodeVolumeMissing    Code = "volume-missing"    // an external volume does not exist
 	CodeOldFiles         Code = "old-files"         // an anonymous volume hides files of a new image
-	CodeEditDiscarded    Code = "edit-discarded"    // a file replaces what was changed on a host
+	CodeEditDiscarded    Code = "edit-discarded"    // a file replaces the edits on a host
 	CodeDataHidden       Code = "data-hidden"       // a new volume covers an anonymous one
 	CodeDataLeft         Code = "data-left"         // a service may move away from its anonymous volumes
 	CodeHostChanged      Code = "host-changed"      // a path is mounted from another host

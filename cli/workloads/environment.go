@@ -57,7 +57,8 @@ func (f fileFlags) fetchSource(a *client.App, d *draft, to *workload.Environment
 	before := len(to.Files)
 	err := addSource(a, d.files, to, block, source)
 	isCopy := source.Path != "" && (source.Origin == workload.FromFile || source.Origin == workload.FromDirectory)
-	if err != nil || !isCopy || f.opened == nil || !edits.MayBeHost(a) {
+	mayBeRecorded := f.opened != nil && edits.MayBeHost(a)
+	if err != nil || !isCopy || !mayBeRecorded {
 		return err
 	}
 	return d.noteCopy(f.opened, block, source, to.Files[before:])

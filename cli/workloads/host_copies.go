@@ -69,26 +69,35 @@ func (h *hostCopies) find(s *client.Session, m compose.HostCopy) (*hostFiles, er
 		return kept, err
 	}
 
-	// A host that has never sent the path may have other files there, or older ones.
 	recorded := edits.Sources(h.app, m.Workload)[m.Target]
-	isFollowed := recorded == m.Source
-	hasOtherSource := recorded != "" && !isFollowed
-	isNamed := slices.Contains(h.flags.allowed, m.Source) || h.flags.adoptsPaths || h.importsFromHere(s)
-	isElsewhere := !h.importsFromHere(s) && (h.flags.imports.Host != "" || h.flags.imports.StartEmpty)
-	switch {
-	case kept != nil && isFollowed && !h.app.Root:
+	if !h.readsHere(s, m, recorded, kept != nil) {
 		return kept, nil
-	case kept != nil && !isFollowed && !hasOtherSource && !isNamed:
-		return kept, nil
-	case kept == nil && m.Volume != "" && isElsewhere:
-		return nil, nil
 	}
 
+	isFollowed := recorded == m.Source
 	found, err := h.read(m, c, kept != nil)
 	if found != nil && (isFollowed || h.flags.adoptsPaths) {
 		found.Consent = plan.ConsentGiven
 	}
 	return found, err
+}
+
+// readsHere reports whether this host supplies the files of a mount. recorded is the source that it has sent to that target, or "".
+func (h *hostCopies) readsHere(s *client.Session, m compose.HostCopy, recorded string, isDeployed bool) bool {
+	isNamed := slices.Contains(h.flags.allowed, m.Source) || h.flags.adoptsPaths || h.importsFromHere(s)
+	startsEmpty := h.flags.imports.StartEmpty && !h.flags.copiesProject
+
+	switch {
+	case isDeployed && recorded == m.Source:
+		return h.app.Root // the timer keeps the stored files current
+	case isDeployed:
+		return recorded != "" || isNamed // a host that has never sent the path may have other files there
+	case m.Volume == "" || h.importsFromHere(s):
+		return true
+	case h.flags.imports.Host != "":
+		return false
+	}
+	return isNamed || !startsEmpty
 }
 
 // hasVolume reports whether a path already is a volume, which it then stays.
@@ -131,8 +140,9 @@ func (h *hostCopies) read(m compose.HostCopy, c plan.Copy, isDeployed bool) (*ho
 
 	// A program may be waiting to put an ACME challenge into an empty directory, and that cannot wait for the timer.
 	hasFiles := slices.ContainsFunc(found.Files, func(f workload.File) bool { return f.Type() == 0 })
-	switch mayBeVolume := m.Volume != ""; {
-	case mayBeVolume && (found.IsTooLarge || (!isDeployed && !hasFiles)):
+	isUnsuited := found.IsTooLarge || (!isDeployed && !hasFiles)
+	switch {
+	case isUnsuited && m.Volume != "":
 		return nil, nil
 	case found.IsTooLarge:
 		cause, _, _ := strings.Cut(found.Problem, ";")
@@ -171,7 +181,7 @@ func (h *hostCopies) of(service string, source workload.Source) (hostFiles, erro
 }
 
 // admitCopies has the operator allow the absolute paths that a workload gets from this host for the first time. The Compose file may be
-// a stranger's, and root has read those paths.
+// untrusted, and root has read those paths.
 func (d *draft) admitCopies(s *client.Session) error {
 	for i, c := range d.Copies {
 		if c.Consent == plan.ConsentGiven {
