@@ -107,7 +107,7 @@ var refusedComposeFlags = []struct{ commands, flags, reason string }{
 	{"up down stop restart", "-t", graceIsInFile},
 	{"up", "--abort-on-container-exit --abort-on-container-failure --exit-code-from",
 		"Services outlive this command. For the exit status of one service, use `colloid run`."},
-	{"up", "--attach --no-attach --attach-dependencies --menu", "Use `colloid up -d`, and then `colloid logs -f` with the services."},
+	{"up", "--no-attach --attach-dependencies --menu", "Use `colloid up -d`, and then `colloid logs -f` with the services."},
 	{"up", "--no-recreate", "A deploy always brings the services in line with the file. To only start them, use `colloid start`."},
 	{"up", "-w --watch", otherComposeCommands["watch"]},
 	{"up run", "-q --quiet --quiet-build --quiet-pull", "Progress goes to standard error. For a quiet build, first run `colloid build -q`."},

@@ -67,11 +67,6 @@ func (a *App) SeenWarnings(project string) Record[[]string] {
 	return recordIn[[]string](a.PushedImages(), "warnings "+project)
 }
 
-// OfferedDirectories returns the record of a project's paths that a deploy has offered to attach.
-func (a *App) OfferedDirectories(project string) Record[[]string] {
-	return recordIn[[]string](a.PushedImages(), "offered "+project)
-}
-
 // MoveJournal returns the record in which format 2 has kept an unfinished move of a project from this machine's Docker.
 func MoveJournal[T any](a *App, project string) Record[T] {
 	return recordIn[T](a.PushedImages(), "move "+project)

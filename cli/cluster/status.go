@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/live"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
@@ -86,6 +87,7 @@ func (v statusView) read(s *client.Session) (*api.Status, error) {
 		status, err := read()
 		if err == nil {
 			volumes.ExplainSplit(status, s.StatusOfPeer)
+			live.RaiseStale(s, status)
 		}
 		return status, err
 	}
@@ -96,6 +98,7 @@ func (v statusView) read(s *client.Session) (*api.Status, error) {
 	}
 
 	volumes.ExplainSplit(status, s.StatusOfPeer)
+	live.RaiseStale(s, status)
 
 	// Whatever an isolated cell shows may be stale.
 	all := status.Alarms

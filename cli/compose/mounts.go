@@ -420,9 +420,9 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 	switch {
 	case p.isOnHost(top):
 		origin = "import=" + source
-		s.note(m.Target, "%s is the volume %s\n  The path on the host is imported at most once, and nothing is written back.", source, name)
+		s.note(m.Target, "%s is the volume %s\n  The path on the host is imported at most once. Unless it is attached, nothing is written back.", source, name)
 	case p.ruleOf(top).meaning == meansReplicate:
-		s.note(m.Target, "%s is the volume %s\n  The volume is filled from that path only once, and nothing is written back.", source, name)
+		s.note(m.Target, "%s is the volume %s\n  The volume is filled from that path only once. Unless it is attached, nothing is written back.", source, name)
 	default:
 		s.note(m.Target, "%s is the volume %s at %s\n  The volume is filled from that directory only once. "+
 			"Unless the directory is attached, nothing is written back.\n"+

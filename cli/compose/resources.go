@@ -2,9 +2,6 @@ package compose
 
 import (
 	"cmp"
-	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/compose-spec/compose-go/v2/types"
@@ -80,46 +77,6 @@ func (p *Project) PartialService(name string) (_ workload.Block, ok bool) {
 		}
 	}
 	return workload.Block{}, false
-}
-
-// WorksWithout reports whether the project would still load and build if a data directory were missing or locked.
-func (p *Project) WorksWithout(directory string) bool {
-	needed := slices.Clone(p.inputs)
-	var copies []string
-	for _, m := range p.binds() {
-		if !p.isOnHost(m.Source) && p.dataSourceOf(m.Source) == "" {
-			copies = append(copies, m.Source)
-		}
-		if info, err := os.Stat(m.Source); !mayBeMissing(m) || (err == nil && !info.IsDir()) {
-			needed = append(needed, m.Source)
-		}
-	}
-	for _, config := range p.model.Configs {
-		needed = append(needed, config.File)
-	}
-	for _, secret := range p.model.Secrets {
-		needed = append(needed, secret.File)
-	}
-
-	var contexts []string
-	for _, s := range p.model.AllServices() {
-		needed = append(needed, s.LabelFiles...)
-		for _, file := range s.EnvFiles {
-			needed = append(needed, file.Path)
-		}
-		if s.Build != nil {
-			needed = append(needed, beside(s.Build.Context, s.Build.Dockerfile))
-			contexts = slices.AppendSeq(append(contexts, s.Build.Context), maps.Values(s.Build.AdditionalContexts))
-		}
-	}
-
-	// The directory need not exist, and its files may be unreadable.
-	contains := func(outer, inner string) bool {
-		return filetree.Contains(outer, inner) || (filepath.IsAbs(outer) && isWithin(filetree.ResolveNew(inner), filetree.ResolveNew(outer)))
-	}
-	isInside := func(path string) bool { return path != "" && contains(directory, path) }
-	overlaps := func(path string) bool { return contains(directory, path) || contains(path, directory) }
-	return !slices.ContainsFunc(needed, isInside) && !slices.ContainsFunc(slices.Concat(contexts, copies), overlaps)
 }
 
 // SplitCommand splits a command line into words, as Compose does for `entrypoint`. The result is not nil.

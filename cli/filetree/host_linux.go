@@ -41,7 +41,8 @@ func OpenHostData(path, state string, isConfirmed bool) (*Data, error) {
 
 	if near := livedir.Near(mounts, name); near != "" {
 		return nil, fmt.Errorf("cannot import %s, because %s is a live directory\n"+
-			"  To copy a project, use --data-from. To use the directory as it is, run `colloid volumes detach` first.", path, near)
+			"  To copy a project, use --data-from. To share the directory between projects, run `colloid volumes detach`, and list the path\n"+
+			"  under `host` instead of `replicate` in each of them.", path, near)
 	}
 	if err := mounts.RefuseOwn(name, state); err != nil {
 		return nil, fmt.Errorf("cannot import %s: %w", path, err)

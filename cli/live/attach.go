@@ -18,13 +18,11 @@ import (
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
 	"colloid.net/ipc/api"
 )
-
-// originals is the directory of a project that receives the directories which attach replaces.
-const originals = "before-colloid"
 
 // mountTimeout is how long attach waits for mountd.
 const mountTimeout = 30 * time.Second
@@ -34,9 +32,11 @@ func Commands(a *client.App) []*cobra.Command {
 	return []*cobra.Command{attachCommand(a), detachCommand(a), rootCommand(a)}
 }
 
-// AttachOptions are the flags of `colloid volumes attach`.
+// AttachOptions say how directories are attached.
 type AttachOptions struct {
-	Force, FollowsLinks bool
+	Force, FollowsLinks bool // the flags of `colloid volumes attach`
+	// IsMoving is set while Docker still has the project. Its containers will be gone, and docker linked, before the change.
+	IsMoving bool
 }
 
 func attachCommand(a *client.App) *cobra.Command {
@@ -46,14 +46,17 @@ func attachCommand(a *client.App) *cobra.Command {
 		Use:   "attach [DIR]",
 		Short: "Mount a project's volumes on its directories, such as ./data",
 		Long: `Makes a directory of the Compose project live: programs on this host then share its files with the services, as
-under Docker. Without DIR, the command attaches every directory that can be live. Run it on a host of the cluster. It
-needs root or sudo, and the project keeps running.
+under Docker. Without DIR, the command attaches every directory that can be live. After a move from Docker, that
+includes the directories of Docker's volumes, which become read-only. A hidden path outside the project, one in
+/var/lib, and one that is reached through a symbolic link need DIR.
 
-The command moves the present directory to before-colloid/DIR, and deletes nothing. Whenever this host lacks the volume,
-as after a failover, the directory refuses everyone, so that a backup job fails instead of saving nothing.
+Run the command on a host of the cluster. It needs root or sudo, and the project keeps running.
+
+The command moves the present directory to before-colloid/DIR, or to DIR.before-colloid outside the project, and
+deletes nothing. Whenever this host lacks the volume, as after a failover, the directory refuses everyone.
 
 The command refuses if the directory has changed since it filled the volume, if another host has it attached, or if
-Docker could start the project on the same files. --force overrides those checks.`,
+Docker could start the project on the same files. --force overrides those checks. Outside the project, it needs DIR.`,
 		Example: "  colloid volumes attach\n  colloid volumes attach ./data --follow-symlinks",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -84,34 +87,57 @@ func attachNamed(ctx context.Context, s *client.Session, project *compose.Projec
 		return err
 	}
 
-	all, err := deployedCandidates(s, project)
+	all, err := deployedCandidates(ctx, s, project)
 	if err != nil {
 		return err
 	}
 	if len(names) > 0 {
-		path := resolveParent(names[0])
-		all = slices.DeleteFunc(all, func(c Candidate) bool { return c.Path != path })
+		all = named(all, names[0])
 	}
 	if len(all) == 0 {
-		return exit.Errorf(exit.Failed, "%s has no volume for %s\n  Only a directory that a deployed service mounts for writing can be live.",
+		return exit.Errorf(exit.Failed, "%s has no volume for %s\n  Only a directory that fills a volume of a deployed service can be live.",
 			project.Spelling, append(names, "a directory")[0])
 	}
 
 	// Without a name, a directory that can never be live is no failure, unless all are such.
-	isPossible := func(c Candidate) bool { return c.Obstacle == nil }
+	hasPossible := slices.ContainsFunc(all, func(c Candidate) bool { return c.Obstacle == nil })
 	var failures []string
 	for _, c := range all {
-		if c.Obstacle != nil && slices.ContainsFunc(all, isPossible) {
+		if c.Obstacle != nil && hasPossible {
 			s.App.Talk("%s cannot be live: %v", c.Name, c.Obstacle)
-		} else if err := Attach(ctx, s, project, c, o); err != nil {
+			continue
+		}
+
+		// The Compose file may name any path, and only the comparison shows that such a path belongs to the project.
+		own := o
+		own.Force = o.Force && (len(names) > 0 || c.isInProject() || c.IsReadOnly())
+		c.FollowsLinks = o.FollowsLinks
+		if err := Attach(ctx, s, project, c, own); err != nil {
 			failures = append(failures, err.Error())
 		}
 	}
+	return failureOf(failures)
+}
 
-	if len(failures) > 0 {
-		return &exit.Error{Code: exit.Failed, Lines: failures}
+// named returns the candidate for a path that the operator has typed, and has so agreed to.
+func named(all []Candidate, name string) []Candidate {
+	for _, c := range all {
+		if c.Path != resolveParent(name) && c.Path != filetree.ResolveNew(resolveParent(name)) {
+			continue
+		}
+		if errors.As(c.Obstacle, new(unnamedError)) {
+			c.Obstacle = nil
+		}
+		return []Candidate{c}
 	}
 	return nil
+}
+
+func failureOf(lines []string) error {
+	if len(lines) == 0 {
+		return nil
+	}
+	return &exit.Error{Code: exit.Failed, Lines: lines}
 }
 
 // resolveParent returns an absolute path in which only the last element may be a link.
@@ -132,6 +158,20 @@ func localCell(s *client.Session) (string, error) {
 		return "", exit.Errorf(exit.Failed, "a live directory needs Colloid's package and systemd, which lock it at each boot")
 	}
 	return cell, nil
+}
+
+// AttachAll makes the candidates without an obstacle live. It goes on after a failure, and can be repeated.
+func AttachAll(ctx context.Context, s *client.Session, project *compose.Project, all []Candidate, o AttachOptions) error {
+	var failures []string
+	for _, c := range all {
+		if c.Obstacle != nil {
+			continue
+		}
+		if err := Attach(ctx, s, project, c, o); err != nil {
+			failures = append(failures, err.Error())
+		}
+	}
+	return failureOf(failures)
 }
 
 // Attach makes one directory live, and waits until it has its volume. It can be repeated.
@@ -159,7 +199,13 @@ func Attach(ctx context.Context, s *client.Session, project *compose.Project, c 
 			c.Name, client.CellName(status, others[0]), c.Group)
 	}
 
-	c.FollowsLinks = o.FollowsLinks
+	// Docker's own Compose would start the project a second time, on the same files.
+	if hostsetup.IsLinked(s.App) {
+		if err := hostsetup.EnsureListed(ctx, s, project); err != nil {
+			return exit.Wrap("attach "+c.Name, err)
+		}
+	}
+
 	r := request{Directory: c.Directory, Project: c.Project, Spelling: project.Spelling, Force: o.Force}
 	if !o.Force && mayHaveOwnFiles(c.Path) {
 		r.Fingerprint, err = volumes.Fingerprint(ctx, s, c.Group, c.Volume)
@@ -174,7 +220,12 @@ func Attach(ctx context.Context, s *client.Session, project *compose.Project, c 
 	}
 
 	s.App.Result.Add(client.KindVolume, c.Volume, "attached")
-	if done.Original != "" {
+	switch {
+	case done.Original == "":
+	case c.IsReadOnly():
+		s.App.Talk("Docker's old files of the volume %s are kept\n  When you no longer need them, run `%s`.",
+			c.DockerVolume, cmdline.Format("sudo rm -r %s", done.Original))
+	default:
 		s.App.Talk("the previous %s is kept in %s", c.Name, done.Original)
 	}
 	s.App.TalkOnce("note: a backup of a parent directory with --one-file-system skips the data in a live directory")
@@ -184,9 +235,13 @@ func Attach(ctx context.Context, s *client.Session, project *compose.Project, c 
 // mayHaveOwnFiles reports false if a path is missing, empty or already live.
 func mayHaveOwnFiles(path string) bool {
 	table, _ := hostaccess.LocalMounts()
+	return !isMissing(path) && !IsEmpty(path) && livedir.Near(table, path) != path
+}
+
+// IsEmpty reports whether a path is a directory without entries.
+func IsEmpty(path string) bool {
 	entries, err := os.ReadDir(path)
-	isEmpty := errors.Is(err, os.ErrNotExist) || (err == nil && len(entries) == 0)
-	return !isEmpty && livedir.Near(table, path) != path
+	return err == nil && len(entries) == 0
 }
 
 // awaitVolume reports the state of a directory that has just been attached.
@@ -226,40 +281,6 @@ func awaitVolume(ctx context.Context, s *client.Session, c Candidate, cell strin
 	return err
 }
 
-// Offer follows the first deploy of a directory on a host. On a terminal it asks whether to attach that directory, and otherwise it
-// prints the command. It returns the volumes that are not attached, but could be.
-func Offer(ctx context.Context, s *client.Session, project *compose.Project, mayAsk bool) (remaining []string) {
-	a := s.App
-	record := a.OfferedDirectories(project.Name)
-	var offered []string
-	if known := record.Load(); known != nil {
-		offered = *known
-	}
-
-	for _, c := range Attachable(s, project) {
-		if slices.Contains(offered, c.Path) {
-			remaining = append(remaining, c.Volume)
-			continue
-		}
-		offered = append(offered, c.Path)
-		_ = record.Save(&offered) // without the record, the offer is repeated
-
-		isWanted := mayAsk && a.IsInteractive() &&
-			a.Ask("Mount volume %s on %s, so that this host shares its files with the services? [y/N]", c.Volume, c.Name) == client.Yes
-		if isWanted {
-			err := Attach(ctx, s, project, c, AttachOptions{})
-			if err == nil {
-				continue
-			}
-			a.Talk("warning: %v", err)
-		}
-
-		remaining = append(remaining, c.Volume)
-		a.TalkOnce("%s does not have the services' files\n  %s", c.Name, Advice)
-	}
-	return remaining
-}
-
 // Advice is the remedy for a directory that is stale, and could be live.
 const Advice = "To share the directory with the services, as under Docker, run `colloid volumes attach`."
 
@@ -272,6 +293,9 @@ type request struct {
 	Spelling    string `json:"spelling,omitempty"` // the project's name under Docker
 	Fingerprint []byte `json:"fingerprint,omitempty"`
 	Force       bool   `json:"force,omitempty"`
+	// OnlyChecks asks for the refusals that need no fingerprint, and for no change. IsMoving is as in AttachOptions.
+	OnlyChecks bool `json:"only_checks,omitempty"`
+	IsMoving   bool `json:"is_moving,omitempty"`
 
 	Detaches bool `json:"detaches,omitempty"`
 	NoData   bool `json:"no_data,omitempty"`
@@ -279,7 +303,10 @@ type request struct {
 
 // response is the result of root's half.
 type response struct {
-	Original string `json:"original,omitempty"` // where the previous directory is, relative to the project
+	Original string `json:"original,omitempty"` // where the previous directory is; relative if that is in the project
+	// A check reports the directory's first symbolic link, and whether the directory is missing. The operator may be unable to look.
+	Link      string `json:"link,omitempty"`
+	IsMissing bool   `json:"is_missing,omitempty"`
 	// Disarmed has the files, relative to the directory, whose privileges the copy lacks.
 	Disarmed []string `json:"disarmed,omitempty"`
 	Error    string   `json:"error,omitempty"`
@@ -308,7 +335,7 @@ func (r request) send(ctx context.Context, a *client.App) (done response, err er
 func (r request) answer(ctx context.Context, a *client.App) response {
 	done, err := r.perform(ctx, a)
 	if err != nil {
-		return response{Error: err.Error()}
+		return response{Error: err.Error(), IsMissing: done.IsMissing}
 	}
 	return done
 }

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -24,36 +23,92 @@ import (
 
 // attach is root's half of `colloid volumes attach`. Every refusal comes before the first change.
 func (h *host) attach() (original string, err error) {
-	relative, err := filepath.Rel(h.Project, h.Path)
-	if err != nil || !filepath.IsLocal(relative) || relative == "." {
-		return "", errors.New("it is not inside the project's directory")
-	}
-
-	list, err := h.nextList()
-	if err != nil {
+	if err := h.checkRecord(); err != nil {
 		return "", err
 	}
-	if err := h.checkGrants(); err != nil {
-		return "", err
-	}
-	if err := h.checkHolder(); err != nil {
-		return "", err
-	}
-
 	if h.hasPlaceholder() {
-		return "", h.resume(list)
+		return "", h.resume()
 	}
 
 	if err := h.checkOriginal(); err != nil {
 		return "", err
 	}
-	return h.replace(relative, list)
+	if err := h.compareOriginal(); err != nil {
+		return "", err
+	}
+	return h.replace()
+}
+
+// check has the refusals of attach, as far as they can be known before the volume is filled. It changes nothing, and returns the
+// first symbolic link in the directory.
+func (h *host) check() (link string, err error) {
+	if err := h.checkRecord(); err != nil || h.hasPlaceholder() {
+		return "", err
+	}
+	if err := h.checkOriginal(); err != nil {
+		return "", err
+	}
+	if err := checkFileSystem(h.Path); err != nil {
+		return "", fmt.Errorf("it cannot be locked on this file system: %w\n  Move it to ext4, XFS or Btrfs.", err)
+	}
+	return firstLink(h.Path), nil
+}
+
+// checkRecord returns an error if the host cannot have the request's entry, whatever is at its path now.
+func (h *host) checkRecord() error {
+	if _, err := h.nextList(); err != nil {
+		return err
+	}
+	if err := h.checkGrants(); err != nil {
+		return err
+	}
+	return h.checkHolder()
+}
+
+// checkFileSystem tries the calls that a placeholder at a path needs, on the nearest directory above it.
+func checkFileSystem(path string) error {
+	above := filepath.Dir(path)
+	for isMissing(above) {
+		above = filepath.Dir(above)
+	}
+
+	e, err := openEntry(above + "/placeholder")
+	if err != nil {
+		return err
+	}
+	defer e.parent.Close()
+
+	directory, err := entry{e.parent, "."}.open()
+	if err != nil {
+		return err
+	}
+	defer directory.Close()
+
+	if _, err := unix.IoctlGetUint32(int(directory.Fd()), unix.FS_IOC_GETFLAGS); err != nil {
+		return fmt.Errorf("read the attributes of %s: %w", above, err)
+	}
+	if _, err := livedir.HandleOf(above); err != nil {
+		return err
+	}
+	return livedir.CheckMappable(directory)
+}
+
+// firstLink returns the relative path of a symbolic link in a directory, or "". It leaves out what it cannot read.
+func firstLink(directory string) (link string) {
+	_ = filepath.WalkDir(directory, func(path string, e fs.DirEntry, err error) error {
+		if err != nil || e.Type() != fs.ModeSymlink {
+			return nil
+		}
+		link = strings.TrimPrefix(path, directory+"/")
+		return fs.SkipAll
+	})
+	return link
 }
 
 // nextList returns the list with the request's directory.
 func (h *host) nextList() (livedir.List, error) {
 	if old := h.list.At(h.Path); old != nil && old.Volume != h.Volume {
-		return nil, fmt.Errorf("it is the live directory of volume %s\n  Run `colloid volumes detach` first.", old.Volume)
+		return nil, fmt.Errorf("it is the live directory of volume %s\n  %s", old.Volume, sharingAdvice)
 	}
 
 	// A volume's entry follows its project to a new directory, but a second checkout does not take it away.
@@ -103,12 +158,32 @@ func (h *host) hasPlaceholder() bool {
 	return err == nil
 }
 
-// resume completes a directory that has its placeholder.
-func (h *host) resume(list livedir.List) error {
-	if err := replacePlaceholder(h.Path, func(entry) error { return nil }); err != nil {
+// noteHandle gives the request's directory the handle of its placeholder, which is at a path for now.
+func (h *host) noteHandle(placeholder string) (err error) {
+	h.Handle, err = livedir.HandleOf(placeholder)
+	return err
+}
+
+// record lists the request's directory.
+func (h *host) record() error {
+	list, err := h.nextList()
+	if err != nil {
 		return err
 	}
-	if err := h.writeList(list); err != nil {
+	return h.writeList(list)
+}
+
+// resume completes a directory that has its placeholder.
+func (h *host) resume() error {
+	// No request makes Docker's volume writable.
+	if old := h.list.At(h.Path); old != nil && old.IsReadOnly() {
+		h.DockerVolume, h.Original = old.DockerVolume, old.Original
+	}
+
+	if err := replacePlaceholder(h.Path, func(e entry) error { return h.noteHandle(e.path()) }); err != nil {
+		return err
+	}
+	if err := h.record(); err != nil {
 		return err
 	}
 	if layer, _ := livedir.LayerAt(h.table, h.Path); layer != livedir.Volume {
@@ -127,10 +202,19 @@ func (h *host) resume(list livedir.List) error {
 	return os.NewSyscallError("mount_setattr", unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &change))
 }
 
-// checkOriginal returns an error if the present directory is in use, or has data that the volume lacks.
+// checkOriginal returns an error if the present directory cannot be set aside, or is in use.
 func (h *host) checkOriginal() error {
 	if near := livedir.Near(h.table, h.Path); near != "" {
-		return fmt.Errorf("it overlaps the live directory %s", near)
+		return fmt.Errorf("it overlaps the live directory %s\n  %s", near, sharingAdvice)
+	}
+	if danger := hostaccess.HomeDanger(h.Path); danger != "" {
+		return errors.New(danger + "\n  " + smallerAdvice)
+	}
+	if err := livedir.WithoutVolumes(h.table).RefuseOwn(h.Path); err != nil {
+		return err
+	}
+	if parent := filepath.Dir(h.Path); h.isKeptBeside() && isMissing(parent) {
+		return fmt.Errorf("%s does not exist\n  Create that directory.", parent)
 	}
 
 	// The directory in a renamed project would look like a leftover copy, and deleting it would delete the data.
@@ -152,10 +236,15 @@ func (h *host) checkOriginal() error {
 		return nil
 	}
 
-	if err := checkUnused(h.Path); err != nil {
-		return err
-	}
-	if h.Force {
+	// The containers that a move stops have a namespace of their own.
+	return checkUnusedBy(h.Path, func(process string) bool {
+		return !h.IsMoving || isSameFile(process+"/ns/pid", "/proc/self/ns/pid")
+	})
+}
+
+// compareOriginal returns an error if the present directory has data that the volume lacks.
+func (h *host) compareOriginal() error {
+	if h.Force || isMissing(h.Path) {
 		return nil
 	}
 
@@ -165,100 +254,10 @@ func (h *host) checkOriginal() error {
 	}
 	if fingerprint != nil && !bytes.Equal(fingerprint, h.Fingerprint) {
 		return fmt.Errorf("the directory has changed since it filled volume %s, or has not filled it\n"+
-			"  To keep those files in %s and see the volume's instead, add --force.", h.Volume, originals)
+			"  To keep those files in %s and see the volume's instead, run `%s`.",
+			h.Volume, h.shorten(h.aside()), cmdline.Format("colloid volumes attach --force %s", h.Path))
 	}
 	return nil
-}
-
-// replace makes a guarded placeholder, and exchanges it with the directory in one step. The placeholder begins at the path
-// to which the directory goes, so a file system that cannot guard it has lost nothing.
-func (h *host) replace(relative string, list livedir.List) (original string, err error) {
-	exists := !isMissing(h.Path)
-	draft, exchange := filepath.Join(filepath.Dir(relative), ".colloid-placeholder"), uint(unix.RENAME_NOREPLACE)
-	if exists {
-		draft, exchange = filepath.Join(originals, relative), unix.RENAME_EXCHANGE
-	}
-
-	if err := h.makeParents(draft, exists); err != nil {
-		return "", err
-	}
-
-	placeholder, err := makePlaceholder(filepath.Join(h.Project, draft))
-	if err != nil {
-		return "", fmt.Errorf("it cannot be locked on this file system: %w", err)
-	}
-
-	// After a power cut, an entry without its placeholder raises an alarm. A placeholder without its entry would have no guard.
-	hasMoved := false
-	err = h.writeList(list)
-	if err == nil {
-		err = replacePlaceholder(placeholder, func(e entry) error {
-			target, err := openEntry(h.Path) // a rename needs both parents in one mount
-			if err != nil {
-				return err
-			}
-			defer target.parent.Close()
-
-			err = unix.Renameat2(e.fd(), e.name, target.fd(), target.name, exchange)
-			hasMoved = err == nil
-			return os.NewSyscallError("move the directory to "+originals, err)
-		})
-	}
-
-	switch {
-	case err != nil && !hasMoved:
-		return "", errors.Join(err, removePlaceholder(placeholder), h.writeList(h.list))
-	case err != nil || !exists:
-		return "", err
-	}
-	return strings.TrimPrefix(placeholder, h.Project+"/"), nil
-}
-
-// makeParents creates the missing directories above a path in the project, for the project's owner.
-func (h *host) makeParents(relative string, isOriginal bool) error {
-	project, err := os.OpenRoot(h.Project)
-	if err != nil {
-		return err
-	}
-	defer project.Close()
-
-	info, err := project.Stat(".")
-	if err != nil {
-		return err
-	}
-	owner := info.Sys().(*syscall.Stat_t)
-	hand := func(name string, created error) error {
-		if errors.Is(created, fs.ErrExist) {
-			return nil
-		}
-		if created != nil {
-			return created
-		}
-		return project.Lchown(name, int(owner.Uid), int(owner.Gid))
-	}
-
-	parents := strings.Split(filepath.Dir(relative), "/")
-	for i := range parents {
-		name := filepath.Join(parents[:i+1]...)
-		if err := hand(name, project.Mkdir(name, 0o755)); err != nil {
-			return err
-		}
-	}
-	if !isOriginal {
-		return nil
-	}
-	if err := restrictOriginals(project, relative); err != nil {
-		return err
-	}
-
-	// `git add .` must not commit an old database.
-	ignore := filepath.Join(originals, ".gitignore")
-	file, err := project.OpenFile(ignore, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
-	if err == nil {
-		_, err = file.WriteString("*\n")
-		file.Close()
-	}
-	return hand(ignore, err)
 }
 
 // makePlaceholder creates a placeholder with its guard at a path, or else beside it, and returns the path that it has used.
@@ -319,8 +318,13 @@ func guard(e entry) error {
 
 // checkUnused returns an error if another process has a file open in a directory, or works there.
 func checkUnused(directory string) error {
+	return checkUnusedBy(directory, func(string) bool { return true })
+}
+
+// checkUnusedBy is like checkUnused for some processes, given by their directories in /proc.
+func checkUnusedBy(directory string, counts func(process string) bool) error {
 	processes, _ := filepath.Glob("/proc/[0-9]*")
-	for _, process := range slices.DeleteFunc(processes, func(p string) bool { return p == fmt.Sprint("/proc/", os.Getpid()) }) {
+	for _, process := range slices.DeleteFunc(processes, func(p string) bool { return p == fmt.Sprint("/proc/", os.Getpid()) || !counts(p) }) {
 		descriptors, _ := filepath.Glob(process + "/fd/*")
 		mappings, _ := filepath.Glob(process + "/map_files/*")
 

@@ -26,7 +26,7 @@ func (h *host) detach() (disarmed []string, err error) {
 	case layer == livedir.Foreign:
 		return nil, errors.New("something else is mounted there\n  Unmount that first.")
 	case h.NoData && h.hasPlaceholder():
-		err = removePlaceholder(h.Path)
+		err = h.giveBack()
 	case h.NoData:
 	case layer == livedir.Volume:
 		disarmed, err = h.copyOut(mount)

@@ -9,6 +9,7 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/filetree"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 )
 
@@ -34,7 +35,13 @@ func (h *host) checkDocker() error {
 
 	hasHadProject := project != nil
 	for _, c := range containers {
-		hasHadProject = hasHadProject || c.Config.Labels[engine.LabelProject] == h.Spelling
+		isOwn := c.Config.Labels[engine.LabelProject] == h.Spelling
+		hasHadProject = hasHadProject || isOwn
+
+		// A stopped container gets the current mount at its next start, and cannot write to a read-only one.
+		if (isOwn && h.IsMoving) || (h.IsReadOnly() && !c.State.Running) {
+			continue
+		}
 		if err := checkContainer(c, h.Path, h.Force); err != nil {
 			return err
 		}
@@ -42,7 +49,7 @@ func (h *host) checkDocker() error {
 
 	isRouted := project != nil && movedlist.PlanLinks(getenv).AreInstalled()
 	switch {
-	case !hasHadProject || isRouted || h.Force:
+	case !hasHadProject || isRouted || h.Force || h.IsMoving:
 		return nil
 	case project == nil:
 		return errors.New("Docker has the project too, and could start a second copy of it on the same files\n" +
@@ -55,15 +62,14 @@ func (h *host) checkDocker() error {
 func checkContainer(c engine.Container, path string, force bool) error {
 	for _, m := range c.Mounts {
 		source := filetree.ResolveNew(m.Source)
-		seesNewMounts := strings.HasSuffix(m.Propagation, "slave") || strings.HasSuffix(m.Propagation, "shared")
-
 		switch {
 		case m.Source == "":
 		case workload.IsWithin(source, path):
 			return fmt.Errorf("Docker's container %s mounts %s\n  Remove that container.", c.Name, m.Source)
-		case workload.IsWithin(path, source) && !seesNewMounts && !force:
+		case workload.IsWithin(path, source) && !m.SeesNewMounts() && !force:
 			return fmt.Errorf("Docker's container %s mounts %s, and would find the directory empty or outdated\n"+
-				"  Give that mount the propagation rslave. If the container does not read the directory, add --force.", c.Name, m.Source)
+				"  Give that mount the propagation rslave. If the container does not read the directory, run `%s` once Colloid has the project.",
+				c.Name, m.Source, cmdline.Format("colloid volumes attach --force %s", path))
 		}
 	}
 	return nil

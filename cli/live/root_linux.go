@@ -32,15 +32,11 @@ type host struct {
 
 // perform carries out a request as root.
 func (r request) perform(ctx context.Context, a *client.App) (done response, err error) {
-	lock, err := os.OpenFile(lockPath, os.O_RDWR|os.O_CREATE, 0o600)
+	lock, err := awaitLock(ctx, lockPath)
 	if err != nil {
 		return done, err
 	}
 	defer lock.Close()
-
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return done, errors.New("another command is attaching or detaching a directory\n  Wait for that command.")
-	}
 
 	h := &host{request: r, ctx: ctx, app: a}
 	h.list, err = Read(a)
@@ -52,12 +48,45 @@ func (r request) perform(ctx context.Context, a *client.App) (done response, err
 		return done, err
 	}
 
-	if r.Detaches {
+	switch {
+	case r.Detaches:
 		done.Disarmed, err = h.detach()
-	} else {
+	case r.OnlyChecks:
+		done.IsMissing = isMissing(r.Path)
+		done.Link, err = h.check()
+	default:
 		done.Original, err = h.attach()
 	}
 	return done, err
+}
+
+// awaitLock waits until no other command changes the list. Closing the result releases the lock.
+func awaitLock(ctx context.Context, path string) (*os.File, error) {
+	lock, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+
+	locked := make(chan error)
+	go func() {
+		err := unix.Flock(int(lock.Fd()), unix.LOCK_EX)
+		select {
+		case locked <- err:
+		case <-ctx.Done():
+			lock.Close()
+		}
+	}()
+
+	select {
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case err := <-locked:
+		if err != nil {
+			lock.Close()
+			return nil, fmt.Errorf("lock %s: %w", path, err)
+		}
+		return lock, nil
+	}
 }
 
 // writeList replaces the list, and has the guards mounted at each boot for as long as it has entries.

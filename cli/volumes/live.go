@@ -30,7 +30,7 @@ func Fingerprint(ctx context.Context, s *client.Session, group, volume string) (
 
 // FingerprintOfHostPath returns the fingerprint that a directory of this host would give a volume, or nil if it is empty.
 func FingerprintOfHostPath(path string) ([]byte, error) {
-	data, err := filetree.OpenHostData(path, "", false)
+	data, err := filetree.OpenHostData(path, "", true) // no file leaves the host
 	if err != nil {
 		return nil, err
 	}

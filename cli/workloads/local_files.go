@@ -130,7 +130,7 @@ func noteStale(a *client.App, project *placedProject, filled []*volumes.Fill, at
 		switch {
 		case slices.Contains(attachable, f.Volume):
 			a.Talk("  %s", live.Advice)
-		case project != nil && !f.IsOnHost && project.WorksWithout(f.Directory):
+		case project != nil && !f.IsOnHost && project.CheckWorksWithout(f.Directory, "") == nil:
 			a.Talk("  Rename the directory, so that a script which still uses it fails.")
 		}
 	}

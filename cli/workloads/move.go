@@ -147,6 +147,10 @@ func (f *upFlags) runMove(ctx context.Context, a *client.App, set *move.Set, pro
 		return exit.Rejected("Docker has the project " + project.Spelling + ", and a move takes neither --no-start nor --import-from")
 	}
 
+	if f.attach.isSet() && !f.attach.value {
+		return exit.Rejected("a move attaches each directory that can be live, so it does not take --attach=false")
+	}
+
 	if f.build.always || f.files.pull {
 		return set.WithRefusals(exit.Rejected("a move keeps the images that Docker runs, so it takes neither --build nor --pull always\n" +
 			"  Move the project without that flag, and then repeat this command."))

@@ -6,6 +6,10 @@ var (
 		"A live directory refuses every program, usually because another host owns its volume. Backup jobs that read the directory fail.",
 		"The project returns ten minutes after the host of its directory is back. To return it now, run `colloid cluster rebalance`.")
 
+	AlarmDirectoryStale = defineAlarm("directory-stale",
+		"A project has moved from Docker with `--accept stale-directory`, so a path of this host has the data of the day of the move.",
+		"Run `colloid volumes attach` in the project's directory. If no program needs the path, rename or delete it.")
+
 	AlarmDirectoryUnguarded = defineAlarm("directory-unguarded",
 		"A live directory has been moved, replaced or covered, so Colloid cannot lock it. A backup job may find no files there.",
 		"Run `colloid volumes attach` in the project's directory, or give up the live directory with `colloid volumes detach`.")

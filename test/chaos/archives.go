@@ -15,13 +15,25 @@ import (
 // archiveLag is how much older than its own start an archive may be. A host that is cut off keeps its directory for a few seconds.
 const archiveLag = 5 * time.Second
 
-// jobScript has both jobs. They run as a service, and so go on while their host is cut off. Each prints its successes.
-//
-// The writer syncs each record through one open file. After a failure it stays in the directory, as a forgotten shell would.
+// jobScript has both jobs, after the definitions of write and archive. They run as a service, and so go on while their host is cut
+// off. Each prints its successes. JOBS stands for the name of that service.
 const jobScript = `exec 2>/dev/null
-echo $EPOCHREALTIME >/run/jobs.boot
+echo $EPOCHREALTIME >/run/JOBS.boot
+while true; do (write); sleep 0.2; done >>/run/JOBS.written &
+
+while sleep 0.5; do
+	began=${EPOCHREALTIME/./}
+	if archive >/run/JOBS.tar; then
+		echo "archive $began $(tar -xOf /run/JOBS.tar --wildcards '*records' | tr -d '\n\0') end"
+	fi
+done >>/run/JOBS.archived
+`
+
+// directoryJobs use a live directory. The writer syncs each record through one open file. After a failure it stays in the directory,
+// as a forgotten shell would.
+const directoryJobs = `directory=%s
 write() {
-	exec 3>>"$1/records" || return
+	exec 3>>"$directory/records" || return
 	for attempt in $(seq 30); do
 		number=${EPOCHREALTIME/./}
 		if ! { echo " $number;" >&3 && sync /dev/fd/3; }; then sleep 4; return; fi
@@ -29,30 +41,34 @@ write() {
 		sleep 0.3
 	done
 }
-while true; do (write "$1"); sleep 0.2; done >>/run/jobs.written &
+archive() { tar -C "${directory%%/*}" -cf - "${directory##*/}"; }
+`
 
-while sleep 0.5; do
-	began=${EPOCHREALTIME/./}
-	if tar -C "${1%/*}" -cf /run/jobs.tar "${1##*/}"; then
-		echo "archive $began $(tar -xOf /run/jobs.tar "${1##*/}/records" | tr -d '\n\0') end"
-	fi
-done >>/run/jobs.archived
+// dockerJobs use a volume of Docker, which only the service can write to.
+const dockerJobs = `export HOME=/root
+write() {
+	number=${EPOCHREALTIME/./}
+	timeout 20 docker exec %s sh -c "echo ' $number;' >>records && sync records" && echo "confirmed $number ${EPOCHREALTIME/./}"
+	sleep 0.5
+}
+archive() { docker run --rm --network none -v %s:/d %s tar -C /d -c records; }
 `
 
 const jobUnit = `[Service]
-ExecStart=/bin/bash /root/jobs %s
+ExecStart=/bin/bash /root/JOBS
 [Install]
 WantedBy=multi-user.target
 `
 
 // collectScript prints the lines of the jobs from two line numbers on, and the boot to which those numbers belong.
-const collectScript = `boot=$(cat /run/jobs.boot); echo "boot $boot"
+const collectScript = `boot=$(cat /run/JOBS.boot); echo "boot $boot"
 if [ "$boot" = %q ]; then set -- %d %d; else set -- 1 1; fi
-tail -n +$1 /run/jobs.written; tail -n +$2 /run/jobs.archived | grep end$ || true`
+tail -n +$1 /run/JOBS.written; tail -n +$2 /run/JOBS.archived | grep end$ || true`
 
 // Archives runs two jobs of root on a live directory. One appends synced records, and the other archives the directory.
 type Archives struct {
 	host *cluster.Host
+	name string // of their service
 	stop func()
 
 	// The place in the jobs' output up to which collect has read.
@@ -78,13 +94,28 @@ type undoneRecords struct {
 
 // StartArchives starts the jobs on a host, where they outlast its reboots. The directory needs a file named records.
 func StartArchives(ctx context.Context, h *cluster.Host, directory string) (*Archives, error) {
-	_, err := h.Run(ctx, fmt.Sprintf("cat >/root/jobs <<'END'\n%sEND\ncat >/etc/systemd/system/jobs.service <<'END'\n%sEND\n"+
-		"rm -f /run/jobs.*; systemctl -q enable --now jobs; sync -f /root", jobScript, fmt.Sprintf(jobUnit, directory)))
+	return startArchives(ctx, h, "jobs", fmt.Sprintf(directoryJobs, directory))
+}
+
+// StartDockerArchives is like StartArchives for a volume of Docker whose project has moved. The volume is the working directory of a
+// container, and the image has tar.
+func StartDockerArchives(ctx context.Context, h *cluster.Host, container, volume, image string) (*Archives, error) {
+	return startArchives(ctx, h, "volume-jobs", fmt.Sprintf(dockerJobs, container, volume, image))
+}
+
+// run runs a script in which JOBS stands for the name of the service.
+func (a *Archives) run(ctx context.Context, script string) (string, error) {
+	return a.host.Run(ctx, strings.ReplaceAll(script, "JOBS", a.name))
+}
+
+func startArchives(ctx context.Context, h *cluster.Host, name, definitions string) (*Archives, error) {
+	a := &Archives{host: h, name: name, confirmed: map[int]time.Time{}}
+	_, err := a.run(ctx, fmt.Sprintf("cat >/root/JOBS <<'END'\n%sEND\ncat >/etc/systemd/system/JOBS.service <<'END'\n%sEND\n"+
+		"rm -f /run/JOBS.*; systemctl -q enable --now JOBS; sync -f /root", definitions+jobScript, jobUnit))
 	if err != nil {
 		return nil, err
 	}
 
-	a := &Archives{host: h, confirmed: map[int]time.Time{}}
 	collecting, cancel := context.WithCancel(ctx)
 	var collector sync.WaitGroup
 	collector.Go(func() {
@@ -96,7 +127,7 @@ func StartArchives(ctx context.Context, h *cluster.Host, directory string) (*Arc
 	a.stop = sync.OnceFunc(func() {
 		cancel()
 		collector.Wait()
-		_, _ = h.Run(ctx, "systemctl -q disable --now jobs") // after a failure, the host may be down
+		_, _ = a.run(ctx, "systemctl -q disable --now JOBS") // after a failure, the host may be down
 		a.collect(ctx)
 	})
 	return a, nil
@@ -104,7 +135,7 @@ func StartArchives(ctx context.Context, h *cluster.Host, directory string) (*Arc
 
 // collect reads the new successes of the jobs. A power cut loses the last few, which are then not checked.
 func (a *Archives) collect(ctx context.Context) {
-	output, err := a.host.Run(ctx, fmt.Sprintf(collectScript, a.boot, a.writtenLines+1, a.archivedLines+1))
+	output, err := a.run(ctx, fmt.Sprintf(collectScript, a.boot, a.writtenLines+1, a.archivedLines+1))
 	if err != nil {
 		return // the host may be down
 	}

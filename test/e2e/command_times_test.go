@@ -85,7 +85,7 @@ func startTimedHosts(t *testing.T) timedHosts {
 
 	// The link serves only a project that has moved. Afterwards, Docker's own client comes first in the PATH.
 	b.asRoot(`cd /srv/bench; cp /usr/bin/docker real-docker; docker load -i box.tar; colloid init localhost; colloid images load box.tar
-		cd shopa; docker compose up -d; colloid up -d --from-docker=shopa --link-docker
+		cd shopa; docker compose up -d; colloid up -d --from-docker=shopa --link-docker --accept no-backup
 		install ../real-docker /usr/local/bin/docker`)
 
 	b.connectRemote()

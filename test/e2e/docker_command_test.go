@@ -44,7 +44,7 @@ func TestProceduresAfterAMove(t *testing.T) {
 	h.asAdmin("colloid moved link; " + allow)
 
 	// A user moves each project, and root runs its procedures with the key that it gets from that. Each move edits the cluster file.
-	const move = "flock /run/move sudo -H --preserve-env=IMAGE,IMAGES -u admin colloid up --from-docker=$project"
+	const move = "flock /run/move sudo -H --preserve-env=IMAGE,IMAGES -u admin colloid up --from-docker=$project --accept no-backup"
 	moved := differential.Side{
 		Environment: []string{"COMPOSE=docker-compose", "IMAGES=" + registry.Host + "/", "MOVE=" + move},
 		InNetwork:   h.hosts.AtOperator,
@@ -118,7 +118,7 @@ func TestRootsCrontabOutlivesAMove(t *testing.T) {
 		docker exec album_db psql -c "CREATE TABLE photos AS SELECT 'taken before' AS name"`)
 
 	h.initCluster()
-	h.asAdmin(allow+"; cd album; colloid up --from-docker=album --link-docker --allow-path ~/album.env", "give root on this host a key for album")
+	h.asAdmin(allow+"; cd album; colloid up --from-docker=album --link-docker --allow-path ~/album.env --accept no-backup", "give root on this host a key for album")
 	h.asAdmin(`cd; colloid exec album_db psql -c "INSERT INTO photos VALUES ('taken after')"`)
 
 	dumpsCurrentData := func() {
@@ -140,7 +140,7 @@ func TestRootsCrontabOutlivesAMove(t *testing.T) {
 		h.asRoot(`test "$(docker ps -q -f label=com.docker.compose.service=db)" = album_db`)
 		h.expectAs("root", 1, "docker ps --format '{{.Names}} {{.Mounts}}'", "blog-web-1", "the list lacks")
 		h.asRoot("cd ~admin/album; docker compose up -d; docker ps -a | grep -c album", "album-db unchanged", "\n2")
-		h.expectAs("root", 2, "cd ~admin/album; docker compose down -v", "/usr/bin/docker.distrib volume rm album_db")
+		h.expectAs("root", 2, "cd ~admin/album; docker compose down -v", "sudo rm -r "+dockerDataRoot+"/volumes/album_db/_data.before-colloid")
 		dumpsCurrentData()
 	})
 
@@ -185,6 +185,7 @@ func TestRootsCrontabOutlivesAMove(t *testing.T) {
 			printf 'Package: docker.io\nVersion: 99\nArchitecture: all\nMaintainer: a\nDescription: a\n' >new/DEBIAN/control
 			dpkg-deb -Znone -b new new.deb`)
 		h.asRoot("dpkg --unpack new.deb; cmp new/usr/bin/docker /usr/bin/docker.distrib; readlink /usr/bin/docker", "/usr/bin/colloid")
+		h.asRoot("colloid volumes detach --no-data " + dockerDataRoot + "/volumes/album_db/_data")
 		h.asRoot(`dpkg --remove colloid; cmp new/usr/bin/docker /usr/bin/docker; docker-compose version; ! dpkg-divert --list | grep docker`)
 	})
 }

@@ -76,7 +76,7 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 	h.step("the move attaches the directory", func() {
 		in(notesFiles + "; docker compose up -d")
 		h.initCluster()
-		h.asAdmin("cd notes; colloid up --from-docker=notes --link-docker", "mount the volume on /home/admin/notes/data", "./data is live")
+		h.asAdmin("cd notes; colloid up --from-docker=notes --link-docker --accept no-backup", "mount the volume on /home/admin/notes/data", "./data is live")
 		in("cat before-colloid/data/settings before-colloid/.gitignore; stat -c %u:%a data/settings", "first\n*\n999:600")
 		in("! cat data/link; readlink data/link", "Too many levels", "/etc/shadow")
 
@@ -164,8 +164,10 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 	})
 
 	h.step("down --volumes takes a snapshot", func() {
-		count := "$(colloid volumes history notes-data-0 | grep -c host1)"
-		h.asAdmin("cd notes; sudo touch data/new; before=" + count + "; colloid down --volumes; test " + count + " -gt $before; colloid up -d --wait")
+		// The number of snapshots proves nothing, because a new one can make an older one expire.
+		h.asAdmin(`cd notes; sudo touch data/new; colloid down --volumes
+			newest=$(colloid volumes history notes-data-0 | awk '/host1/ { print $1; exit }')
+			colloid volumes export notes-data-0 - --snapshot $newest | tar -t notes-data/new; colloid up -d --wait`)
 	})
 
 	h.step("the first service of a boot is refused", func() {

@@ -42,7 +42,7 @@ printf 'Content-Type: text/plain\r\n\r\nconfirmed'
 const timedMove = `cd shop; began=$(date +%s)
 	while sleep 0.5; do cat /proc/[0-9]*/status 2>/dev/null | awk '/^Name:/ { name = $2 } /^VmHWM:/ && name == "colloid" { print $2 }' || :
 	done >~/peaks 2>&1 & sampler=$!
-	colloid up --from-docker=shop --link-docker 2>&1 | while read -r line; do echo "$(($(date +%s) - began)) s: $line"; done
+	colloid up --from-docker=shop --link-docker --accept no-backup 2>&1 | while read -r line; do echo "$(($(date +%s) - began)) s: $line"; done
 	kill $sampler; sort -n ~/peaks | tail -1`
 
 // TestBenchmarkMove prints the downtime of a move from Docker, and the CLI's peak memory. It is "make bench-move". At 100 in

@@ -43,6 +43,9 @@ const dockerShop = `services:
 volumes: {db: {}, uploads: {}}
 `
 
+// shopAccepts lets dockerShop move. The cluster has no backups, and the volumes of web are not synchronous.
+const shopAccepts = " --accept no-backup --accept stale-directory"
+
 // dockerShopOrder confirms an order once the database, a volume and both directories have it.
 const dockerShopOrder = `#!/bin/sh -e
 psql -qh db -c "INSERT INTO orders VALUES ($QUERY_STRING)"

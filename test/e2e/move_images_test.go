@@ -75,7 +75,7 @@ func TestMoveKeepsTheCodeAndItsUpdates(t *testing.T) {
 		h.initCluster()
 		h.asRoot("mount -t tmpfs -o size=8m tmpfs /tmp") // smaller than the built image
 
-		const move = "cd shop; colloid up --from-docker=shop --link-docker"
+		const move = "cd shop; colloid up --from-docker=shop --link-docker --accept no-backup"
 		others := " db1 app1 tool1"
 		h.step("the refusals and their advice", func() {
 			said := h.expectAs("admin", 2, move, "private true", "--accept no-updates")
@@ -125,7 +125,7 @@ func TestImagesThatTheRegistryDoesNotSupply(t *testing.T) {
 	second := h.publish("team/web:stable", "web2")
 
 	h.step("a move without updates", func() {
-		h.asAdmin(h.allow + "; cd shop; colloid up --from-docker=shop --link-docker --accept no-updates")
+		h.asAdmin(h.allow + "; cd shop; colloid up --from-docker=shop --link-docker --accept no-updates --accept no-backup")
 		t.Log(h.asRoot(script, "shop-web keeps its image", "web1", "db1"))
 		t.Log(h.asAdmin("colloid status || true", "shop-web gets no updates"))
 

@@ -96,7 +96,7 @@ func TestMoveRefusesWhatWouldBreak(t *testing.T) {
 	h.shell("colloid init --dry-run admin@host1", "has Docker's data", "from-docker.md")
 	h.initCluster()
 
-	const move = "cd blog; colloid up --link-docker=false --from-docker=blog"
+	const move = "cd blog; colloid up --link-docker=false --from-docker=blog --accept stale-directory"
 	refuses := func(texts ...string) {
 		t.Helper()
 		said := h.expectAs("admin", 2, move, texts...)
@@ -121,8 +121,8 @@ func TestMoveRefusesWhatWouldBreak(t *testing.T) {
 	// After `docker compose down`, only a volume is left.
 	h.writeFile("wiki/compose.yaml", "services: {web: {"+boxService+", volumes: [pages:/www]}}\nvolumes: {pages: {}}")
 	h.asAdmin("cd wiki; sudo docker compose up -d; sudo docker exec wiki-web-1 sh -c 'echo article >/www/page'; sudo docker compose down")
-	h.expectAs("admin", 1, "cd wiki; colloid up -d", "copied from Docker's volume wiki_pages", "--start-empty")
-	h.shell(`echo y | ssh -tt admin@host1 'cd wiki; colloid up --link-docker=false'`, "Move wiki from Docker?", "scripts that call docker")
+	h.expectAs("admin", 1, "cd wiki; colloid up -d --accept no-backup", "copied from Docker's volume wiki_pages", "--start-empty")
+	h.shell(`echo y | ssh -tt admin@host1 'cd wiki; colloid up --link-docker=false --accept stale-directory'`, "Move wiki from Docker?", "scripts that call docker")
 	h.asAdmin("cd wiki; colloid exec -T web cat /www/page", "article")
 	h.expectAs("admin", 1, "cd wiki; sudo docker compose up -d", "is already in use")
 
@@ -148,7 +148,7 @@ func TestMoveKeepsWhatOnlyTheHostShows(t *testing.T) {
 		h.asRoot("install -D -m 644 ~admin/" + name + ".yaml /srv/" + name + "/compose.yaml; cd /srv/" + name + "; " + setup)
 	}
 	move := func(name string) string {
-		return "cd /srv/" + name + "; " + sudo + "up --link-docker --from-docker=" + name
+		return "cd /srv/" + name + "; " + sudo + "up --link-docker --accept no-backup --from-docker=" + name
 	}
 
 	h.step("a file that is written at the stop", func() {

@@ -28,12 +28,12 @@ func moveFromDockerAndBack(t *testing.T, h dockerHost) {
 	h.asRoot("docker tag shop-db:15 old-db; docker tag shop-proxy:1 shop-db:15")
 	h.asRoot("docker run -d --restart always -p 8081:80 -u root --name neighbour old-db httpd -f -h /etc")
 	h.initCluster()
-	h.expectAs("admin", 1, "cd shop; colloid up -d --yes", "copied from Docker's volume shop_db", "/outside", "--from-docker=shop")
+	h.expectAs("admin", 1, "cd shop; colloid up -d --yes"+shopAccepts, "copied from Docker's volume shop_db", "/outside", "--from-docker=shop")
 	h.expectAs("admin", 2, "cd shop; colloid apply", "Docker has the project shop")
 	h.expectAs("admin", 2, "cd shop; colloid run db true", "Docker has the project shop")
-	h.asAdmin("cd shop; colloid up --dry-run; test -z \"$(colloid ps -aq)\"", "port_min 80", "free space")
+	h.asAdmin("cd shop; colloid up --dry-run"+shopAccepts+"; test -z \"$(colloid ps -aq)\"", "port_min 80", "free space")
 
-	t.Log(h.asAdmin("cd shop; colloid up --from-docker=shop --link-docker", "shop has moved from Docker"))
+	t.Log(h.asAdmin("cd shop; colloid up --from-docker=shop --link-docker"+shopAccepts, "shop has moved from Docker"))
 	customer.checkOrders(execInColloid)
 	_, gap := customer.orders()
 	t.Logf("the shop was down for %.1f s", gap.Seconds())
@@ -77,7 +77,7 @@ pause "$3"
 func (h dockerHost) moveUntil(step string) {
 	h.t.Helper()
 	h.asRoot("rm -f /run/trapped /home/admin/status; echo " + step + " >/run/trap")
-	h.asAdmin(`cd shop; PATH=~/trap:$PATH; (set +e; sh -c 'echo $$ >~/pid; exec env --default-signal colloid up --link-docker=false --from-docker=shop'
+	h.asAdmin(`cd shop; PATH=~/trap:$PATH; (set +e; sh -c 'echo $$ >~/pid; exec env --default-signal colloid up --link-docker=false --from-docker=shop` + shopAccepts + `'
 		echo $? >~/status) >~/said 2>&1 &`)
 	h.awaitOn(h.Host, "test -e /run/trapped -o -e /home/admin/status")
 	h.asRoot("test -e /run/trapped || { cat /home/admin/said; false; }")

@@ -42,7 +42,7 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(server, "sh v1/install.sh v1", "colloid init localhost")
 	says(server, "colloid init localhost; colloid init root@localhost; cat colloid.cluster", "root@"+server.Address.String(), "Keep a copy")
 	says(server, "colloid", "Usage:")
-	says(server, "mkdir data; echo old >data/index.html; colloid images load box.tar; colloid up --wait", "is synchronous", "https://shop.test")
+	says(server, "mkdir data; echo old >data/index.html; colloid images load box.tar; colloid up --wait --attach=false", "is synchronous", "https://shop.test")
 	says(server, `install -d -o colloid-backup /var/backups/colloid; systemctl restart colloid-backup
 		colloid cluster policy add backup 'destination /var/backups/colloid' 'password "a long random phrase"'; colloid backups now`,
 		"Keep a new copy")
@@ -63,7 +63,7 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(second, "! "+dump, "keygen", advice)
 	line := strings.TrimSpace(f.on(second, "colloid trust operator keygen 2>/dev/null"))
 	says(second, "! "+dump, advice)
-	says(server, "colloid cluster policy add runnerd '"+line+" shop-*'; sed s/shop.test/blog.test/ compose.yaml | colloid -f - -p blog up -d")
+	says(server, "colloid cluster policy add runnerd '"+line+" shop-*'; sed s/shop.test/blog.test/ compose.yaml | colloid -f - -p blog up -d --attach=false")
 	says(second, dump, "current")
 	says(second, "! colloid -p blog exec db true", "confines")
 

@@ -23,7 +23,7 @@ func TestReadmeQuickStartMovesAProject(t *testing.T) {
 	h.writeFile("shop/compose.yaml", quickStartProject)
 	h.asRoot(`cd ~admin/shop; mkdir data; docker compose up -d; docker exec shop-web-1 sh -c 'echo 3 >/www/price; echo cake >/orders/a'`)
 
-	// On a terminal, root agrees to the cluster, the move and the link.
+	// On a terminal, root agrees to the cluster, to do without backups, and to the move.
 	h.writeFile("quick-start", documentedBlock(t, "../../README.md", "colloid init localhost"))
 	t.Log(h.shell(`printf 'y\ny\ny\n' | ssh -tt root@host1 'cd ~admin/shop && sh -e ../quick-start'`))
 

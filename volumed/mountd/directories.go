@@ -203,6 +203,9 @@ func stepGuard(directory, argument string) error {
 	if err := json.Unmarshal([]byte(argument), &d); err != nil {
 		return fmt.Errorf("decode the description of the directory: %w", err)
 	}
+	if err := d.Validate(); err != nil {
+		return err
+	}
 
 	switch step, err := nextStep(directory, d); {
 	case err != nil:

@@ -103,6 +103,11 @@ type Mount struct {
 	RW          bool
 }
 
+// SeesNewMounts reports whether the container gets what the host mounts below the source later.
+func (m Mount) SeesNewMounts() bool {
+	return strings.HasSuffix(m.Propagation, "slave") || strings.HasSuffix(m.Propagation, "shared")
+}
+
 // Volume is a part of the output of `docker volume inspect`.
 type Volume struct {
 	Name, Driver, Mountpoint string

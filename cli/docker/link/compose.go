@@ -13,7 +13,6 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
-	"colloid.net/internal/cmdline"
 )
 
 // identity is what can be told about the project that Docker Compose would select.
@@ -150,11 +149,12 @@ func (s withoutOldVolumes) run(r *runner) error {
 		old = slices.DeleteFunc(strings.Fields(string(text)), func(name string) bool { return !slices.Contains(s.project.Volumes, name) })
 	}
 
-	if len(old) == 0 {
+	commands := deleteOldFiles(r.liveDirectories(), r.dockerName(), old)
+	if len(commands) == 0 {
 		return s.step.run(r)
 	}
 	return exit.Errorf(exit.Usage, "nothing was deleted, because project %s has moved to Colloid, and its volumes exist twice\n"+
-		"  To delete Docker's old copy, run `%s`.\n%s", s.project.Name, cmdline.Format("%s volume rm %s", r.dockerName(), old), s.deleteCurrent())
+		"  To delete Docker's old copy, run `%s`.\n%s", s.project.Name, strings.Join(commands, "` and `"), s.deleteCurrent())
 }
 
 func (s withoutOldVolumes) deleteCurrent() string {

@@ -1,7 +1,7 @@
 package link
 
 // composeFlags has the commands of Docker Compose that the CLI has with the same meaning, or refuses by itself. Each has the flags
-// that Compose takes after that command, as for addFlags.
+// that Compose takes after that command, as for addFlags. `up --attach SERVICE` is left out, because the CLI's --attach is about directories.
 var composeFlags = map[string]string{
 	"attach": "detach-keys= index= no-stdin sig-proxy",
 	"bridge": "",
@@ -32,7 +32,7 @@ var composeFlags = map[string]string{
 	"stats":   "a,all format= no-stream no-trunc",
 	"stop":    "t,timeout=",
 	"unpause": "",
-	"up": "abort-on-container-exit abort-on-container-failure always-recreate-deps attach= attach-dependencies build d,detach " +
+	"up": "abort-on-container-exit abort-on-container-failure always-recreate-deps attach-dependencies build d,detach " +
 		"exit-code-from= force-recreate menu no-attach= no-build no-color no-deps no-log-prefix no-recreate no-start pull= quiet-build " +
 		"quiet-pull remove-orphans V,renew-anon-volumes scale= t,timeout= timestamps wait wait-timeout= w,watch y,yes",
 	"version": "f,format= short",

@@ -69,6 +69,9 @@ func equivalent(command string, project *movedlist.Project, c *movedlist.Contain
 }
 
 func (r *router) refuseVolume(project *movedlist.Project, name string) step {
+	if r.live.WithDockerVolume(name) != nil {
+		return refuseLiveVolume(project, name)
+	}
 	return refuse("volume %s of project %s has moved to Colloid, and Docker's copy is as old as the move\n"+
 		"  To read or replace the current data, use `colloid volumes export` or `colloid volumes import`. `colloid volumes` has the names.\n"+
 		"  To reach Docker's old copy, call %s in place of docker.", name, project.Name, r.docker)[0]
@@ -97,7 +100,8 @@ func (r *router) refuseMentions(command string, m mentions) []step {
 func (r *router) warningOf(m mentions) string {
 	for _, project := range r.list {
 		isAllVolumes := func(source string) bool { return path.IsAbs(source) && path.Base(source) == "volumes" }
-		if len(project.Volumes) > 0 && slices.ContainsFunc(m.volumes, isAllVolumes) {
+		isStale := func(name string) bool { return r.live.WithDockerVolume(name) == nil }
+		if slices.ContainsFunc(project.Volumes, isStale) && slices.ContainsFunc(m.volumes, isAllVolumes) {
 			return "project " + project.Name + " has moved to Colloid, and Docker's copy of its volumes is as old as the move"
 		}
 
@@ -135,6 +139,9 @@ func mentionsIn(command string, arguments []string) (m mentions) {
 // runSwitches are the flags of `docker run` that take no value. The first argument that is no flag or value is the image.
 const runSwitches = "--detach --disable-content-trust --help --init --interactive --no-healthcheck --oom-kill-disable --privileged " +
 	"--publish-all --quiet --read-only --rm --sig-proxy --tty --use-api-socket"
+
+// runShorthands are the letters of those flags.
+const runShorthands = "diPqt"
 
 // volumePath matches the directory of one of Docker's volumes, or a path in it.
 var volumePath = regexp.MustCompile(`^/.*/volumes/([^/]+)(/_data(/.*)?|/?)$`)
@@ -176,7 +183,7 @@ func cutRunFlag(arguments []string) (flag, value string, rest []string) {
 		flag, value, hasValue = strings.Cut(word, "=")
 		hasValue = hasValue || slices.Contains(strings.Fields(runSwitches), flag)
 	} else {
-		letters := strings.TrimLeft(word[1:], "diPqt")
+		letters := strings.TrimLeft(word[1:], runShorthands)
 		if letters == "" || letters[0] == '=' {
 			return "", "", rest
 		}

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/livedir"
 )
 
 // A step is a part of the answer to a command line. Most answers have one.
@@ -40,6 +41,7 @@ type refusal struct{ err error }
 // Docker, whatever has happened to either.
 type router struct {
 	list        movedlist.List
+	live        livedir.List
 	environment client.Environment
 	// docker is how advice calls Docker's own program.
 	docker     string
@@ -121,13 +123,15 @@ func (r *router) command(name string, arguments []string) []step {
 	case "pull", "build", "tag", "commit", "import", "load":
 		return r.changeImages(name, arguments)
 	case "run", "create":
-		return r.refuseMentions(name, mentionsInRun(arguments))
+		return r.refuseMentions(name, r.admitLive(name, arguments, mentionsInRun(arguments)))
+	case "volume":
+		return r.refuseMentions(name, r.admitLive(name, arguments, mentionsIn(name, arguments)))
 	case "stats":
 		if !slices.ContainsFunc(arguments, func(word string) bool { _, c := r.list.Container(word); return c != nil }) {
 			return []step{toDocker{r.arguments, "Docker does not see the containers that have moved to Colloid; see `colloid stats`"}}
 		}
 		return r.refuseMentions(name, mentionsIn(name, arguments))
-	case "attach", "checkpoint", "diff", "events", "export", "network", "port", "rename", "top", "update", "volume":
+	case "attach", "checkpoint", "diff", "events", "export", "network", "port", "rename", "top", "update":
 		return r.refuseMentions(name, mentionsIn(name, arguments))
 	}
 	return r.unchanged()
@@ -340,7 +344,7 @@ func (r *router) oneByOne(command string, arguments []string) (steps []step) {
 		}
 
 		mayBeVolume := command == "inspect" && (kind == "" || kind == "volume")
-		if project == nil && mayBeVolume {
+		if project == nil && mayBeVolume && r.live.WithDockerVolume(name) == nil {
 			return r.list.WithVolume(name)
 		}
 		return project

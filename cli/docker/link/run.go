@@ -59,7 +59,7 @@ func Main(ctx context.Context, program string, arguments []string, environment c
 	}
 
 	_, missing := engine.Program(program, r.Variable)
-	routes := &router{list: list, environment: environment, docker: r.dockerName(), hasCompose: missing == nil}
+	routes := &router{list: list, live: r.liveDirectories(), environment: environment, docker: r.dockerName(), hasCompose: missing == nil}
 	steps := routes.route(program, arguments)
 
 	// Like Docker, go on with the other targets after a failure.

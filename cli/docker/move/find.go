@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/live"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
@@ -62,6 +63,7 @@ type Move struct {
 	survey *survey
 
 	hasContainerdStore bool
+	directories        []live.Candidate // those of this command's plan
 
 	stage     stage
 	journal   *journal                 // nil before the first attempt

@@ -230,15 +230,17 @@ func (m *Move) finish(ctx context.Context, outcome error) error {
 			return exit.WithLine(exit.Wrap("remove Docker's containers", err), unfinished)
 		}
 
-		m.attachDirectories(ctx)
+		if err := m.attachDirectories(ctx); err != nil {
+			return exit.WithLine(err, unfinished)
+		}
 		if err := m.set.journals.forget(m.journal); err != nil {
 			return exit.WithLine(err, unfinished)
 		}
 	}
 
 	m.app.Talk("%s has moved from Docker", name)
-	m.remark("Docker keeps the old data. `docker system prune` removes the placeholders, and with --all or --volumes it can also\n" +
-		"delete the saved images or that data. The guide \"Move a project from Docker\" has the way back.")
+	m.remark("`docker system prune` removes the placeholders, and with --all also the saved images. " +
+		"The guide \"Move a project from Docker\" has the way back.")
 	if !movedlist.PlanLinks(m.app.Variable).AreInstalled() {
 		m.remark("warning: %s", movedlist.WithoutLinks)
 	}

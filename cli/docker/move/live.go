@@ -2,57 +2,130 @@ package move
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"maps"
 	"slices"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
+	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/exit"
 	"colloid.net/cli/live"
-	"colloid.net/cli/plan"
 	"colloid.net/internal/workload"
 )
 
-// liveDirectories returns the paths that the move attaches at its end, provided that docker is linked to Colloid by then.
-func (m *Move) liveDirectories(steps []*plan.Step) (paths []string) {
+// A move makes each path that has filled a volume live, or refuses. Otherwise a nightly archive would have the day of the move for ever.
+
+var errUnlinked = errors.New("docker is not linked to Colloid, and could start a second copy of the project on the same files\n" +
+	"  Let the move link docker, with --link-docker.")
+
+// checkDirectories refuses the paths that cannot be live, and any others while the cluster has no backups.
+func (m *Move) checkDirectories(ctx context.Context, s *client.Session, p *proposal) (refusals []accept.Refusal, err error) {
 	specs := map[string]*workload.Spec{}
-	for _, st := range steps {
+	for _, st := range p.change.Steps {
 		specs[st.Key] = st.Spec
 	}
 
-	for _, c := range live.Candidates(m.Project, specs) {
-		if c.IsPossible() {
-			paths = append(paths, c.Path)
+	sources := m.listedSources()
+	all := live.Candidates(m.Project, specs, sources)
+	lacksLink := live.IsHost(s) && !m.LinkDocker && !movedlist.PlanLinks(m.app.Variable).AreInstalled()
+	for i := range all {
+		c := &all[i]
+		at := slices.IndexFunc(sources, func(from movedlist.Source) bool { return from.Volume == c.Volume })
+
+		switch {
+		case at >= 0 && sources[at].Path != c.Path:
+			c.Obstacle = fmt.Errorf("the Compose file mounts %s in its place\n  Use the file and the variables with which Docker runs the project.", c.Name)
+			c.Name, c.Path = sources[at].Path, sources[at].Path
+		case c.Obstacle == nil && lacksLink:
+			c.Obstacle = errUnlinked
 		}
 	}
-	return paths
-}
 
-// describeSharing returns the line of the plan for a directory that the services have shared with the host so far, or "".
-func (m *Move) describeSharing(p proposal, path string) string {
-	loss := "the services no longer share " + path + " with this host, so a backup of that path gets no new data"
-	switch {
-	case !slices.Contains(m.liveDirectories(p.change.Steps), path):
-		return loss
-	case movedlist.PlanLinks(m.app.Variable).AreInstalled() || m.LinkDocker:
-		return ""
+	m.directories, err = live.Examine(ctx, s, m.Project, all, live.AttachOptions{IsMoving: true})
+	if err != nil {
+		return nil, err
 	}
-	return "unless docker is linked to Colloid, " + loss
+	for _, c := range m.directories {
+		if c.Obstacle != nil {
+			refusals = append(refusals, c.Refusal())
+		}
+	}
+
+	// Docker's containers may have been stopped since an earlier attempt, which has passed this check.
+	if m.stage == stageUnmoved {
+		refusals = append(refusals, live.CheckBackups(ctx, s, m.directories)...)
+	}
+	return refusals, nil
 }
 
-// attachDirectories is the last step of a move. The project runs in any case, so a failure becomes a remark.
-func (m *Move) attachDirectories(ctx context.Context) {
-	isLinked := movedlist.PlanLinks(m.app.Variable).AreInstalled()
+// listedSources returns the sources as this host's list has them.
+func (m *Move) listedSources() (sources []movedlist.Source) {
+	for _, volume := range slices.Sorted(maps.Keys(m.survey.sources)) {
+		from := m.survey.sources[volume]
+		source := movedlist.Source{Volume: volume, Path: resolve(from.path)}
+		if from.volume != "" && from.path == m.survey.docker.Volumes[from.volume].Mountpoint {
+			source.DockerVolume = from.volume
+		}
+
+		source.IsStale = slices.ContainsFunc(m.directories, func(c live.Candidate) bool { return c.Volume == volume && c.Obstacle != nil })
+		sources = append(sources, source)
+	}
+	return sources
+}
+
+// attachDirectories is the last step of a move. It can be repeated.
+func (m *Move) attachDirectories(ctx context.Context) error {
+	// This command's --accept is about the directories that its plan has named. Without a plan, it follows a failure here.
+	acceptsFailure := m.directories == nil && m.app.Accepted.Has(accept.StaleDirectory)
+
+	var failures, stale []string
 	err := m.app.With(func(s *client.Session) error {
-		for _, c := range live.Attachable(s, m.Project) {
-			if !isLinked {
-				m.remark("warning: %s is stale from now on, and a backup of that path gets no new data\n"+
-					"  To share it with the services again, run `colloid moved link` and `colloid volumes attach`.", c.Name)
-			} else if err := live.Attach(ctx, s, m.Project, c, live.AttachOptions{}); err != nil {
-				m.remark("warning: %s is stale, and a backup of that path gets no new data: %v\n  Then run `colloid volumes attach`.", c.Name, err)
+		lacking, err := live.Lacking(ctx, s, m.Project)
+		if err != nil {
+			return err
+		}
+
+		for _, c := range lacking {
+			if c.IsAccepted {
+				continue
+			}
+
+			err := live.Attach(ctx, s, m.Project, c, live.AttachOptions{})
+			if err != nil && acceptsFailure {
+				stale = append(stale, c.Volume)
+			} else if err != nil {
+				failures = append(failures, err.Error())
 			}
 		}
-		return nil
+		return ctx.Err()
 	})
-	if err != nil {
-		m.remark("warning: no directory is attached: %v\n  %s", err, live.Advice)
+
+	switch {
+	case err != nil:
+		failures = append(failures, err.Error())
+	case len(failures) == 0:
+		return m.listAsStale(ctx, stale)
 	}
+	return &exit.Error{Code: exit.Failed, Lines: append(failures, "a path that is not live has old data\n  "+accept.StaleDirectory.Remedy())}
+}
+
+// listAsStale has status name the sources of some volumes.
+func (m *Move) listAsStale(ctx context.Context, volumes []string) error {
+	if len(volumes) == 0 {
+		return nil
+	}
+
+	list, err := movedlist.Read(m.app.Variable)
+	listed := list.Project(m.Project.Spelling)
+	if listed == nil {
+		return exit.Wrap("list the stale directories", err)
+	}
+
+	for i, source := range listed.Sources {
+		listed.Sources[i].IsStale = source.IsStale || slices.Contains(volumes, source.Volume)
+	}
+	return hostsetup.Add(ctx, m.app, *listed)
 }

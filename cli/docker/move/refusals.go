@@ -39,6 +39,7 @@ var checks = []planCheck{
 	(*Move).checkData,
 	(*Move).checkPolicy,
 	(*Move).checkRoot,
+	(*Move).checkDirectories,
 	(*Move).checkEdge,
 	(*Move).checkUnits,
 	(*Move).checkReach,

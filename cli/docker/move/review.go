@@ -3,7 +3,6 @@ package move
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -13,6 +12,7 @@ import (
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/live"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
@@ -281,12 +281,9 @@ func (m *Move) describeHost(p proposal) (lines []string) {
 	if links := movedlist.PlanLinks(m.app.Variable); p.links {
 		lines = append(lines, links.Describe()...)
 	}
-	if p.links || movedlist.PlanLinks(m.app.Variable).AreInstalled() {
-		for _, path := range m.liveDirectories(p.change.Steps) {
-			lines = append(lines, "mount the volume on "+path+", and keep the present directory in before-colloid")
-		}
-	}
-	return lines
+
+	directories, _ := live.Describe(m.directories)
+	return append(lines, directories...)
 }
 
 func (set *Set) describeLosses(p setProposal) (lines []string) {
@@ -298,13 +295,8 @@ func (set *Set) describeLosses(p setProposal) (lines []string) {
 	return slices.Concat(lines, set.describeNeighbours(), own)
 }
 
-func (m *Move) describeLosses(p proposal) (lines []string) {
-	for _, name := range slices.Sorted(maps.Keys(m.survey.sources)) {
-		if from := m.survey.sources[name]; from.volume == "" && !from.isMissing && m.describeSharing(p, from.path) != "" {
-			lines = append(lines, m.describeSharing(p, from.path))
-		}
-	}
-
+func (m *Move) describeLosses(proposal) (lines []string) {
+	_, lines = live.Describe(m.directories)
 	lines = append(lines, "connections from the services to programs on this host, such as a database or a mail server, unless their port is allowed\n"+
 		"  To allow one, run `colloid cluster policy add runnerd 'allow_host_port PORT'`.")
 	if others := hostsetup.AccountsWithoutKeys(m.app); len(others) > 0 {

@@ -112,7 +112,7 @@ func (s *survey) matchMount(d plan.Desired, v workload.Volume, m engine.Mount) {
 	}
 
 	if owner := s.docker.Volumes[m.Name].Labels[engine.LabelProject]; owner != "" && owner != s.project.Spelling {
-		s.warn("the project %s keeps the old data in %s", owner, found)
+		s.warn("the project %s can no longer use %s", owner, found)
 	}
 	s.addSource(v.Name, found)
 }

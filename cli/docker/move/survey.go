@@ -305,8 +305,9 @@ func (s *survey) checkUser(c engine.Container) {
 			switch {
 			case mounted == "" || from.isMissing:
 			case workload.IsWithin(resolve(mounted), resolve(from.path)):
-				s.refuse("the container %s also uses %s\n  Remove that container, or make it a service of this project.", c.Name, from)
-			case !workload.IsWithin(resolve(from.path), resolve(mounted)):
+				s.refuse("the container %s also uses %s\n  Remove that container, or make it a service of this project. "+
+					"Projects can share only an absolute path that each lists under `host` in x-colloid.", c.Name, from)
+			case !workload.IsWithin(resolve(from.path), resolve(mounted)), m.SeesNewMounts():
 			case m.RW:
 				s.refuseUnlessForced(fmt.Sprintf("the container %s mounts %s, where the project's data will be out of date", c.Name, mounted),
 					"Remove that container, or mount less in it.")

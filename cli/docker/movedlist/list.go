@@ -24,6 +24,8 @@ type Project struct {
 	Engine     string      `json:"engine"`    // the address of the Docker that had the project; see [Engine]
 	Containers []Container `json:"containers"`
 	Volumes    []string    `json:"volumes"` // Docker's names
+	// Sources has the paths that have filled the project's volumes. Format 2 has recorded none.
+	Sources []Source `json:"sources,omitempty"`
 	// Allowed has the paths outside the project that the operator has let it use in the move. Root's cron jobs may use them too.
 	Allowed []string `json:"allowed,omitempty"`
 

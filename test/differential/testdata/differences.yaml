@@ -278,14 +278,10 @@ cloud, backup:
   result: refused
   colloid: exit 2
   text: For a command with the volumes and networks of that container
-monitor, backup:
-  result: refused
-  colloid: exit 2
-  text: &oldVolume Docker's copy is as old as the move
 monitor, restore:
   result: refused
-  colloid: exit 2 monitor v2 before after
-  text: *oldVolume
+  colloid: exit 1 monitor v2 before after
+  text: Read-only file system
 photos, restore:
   result: refused
   colloid: exit 2 database server v2 before after lost

@@ -43,7 +43,7 @@ $mountd hide $group ""; fails ls shop/data; $mountd hide $group ""; fails ls sho
 # A hidden path is guarded like any other. System paths and keys are never mounted on, even if they have root's placeholder.
 mkdir -m 0 shop/.cache shop/.ssh; chattr +i shop/.cache shop/.ssh
 guard shop/.cache; show shop/.cache; fails cat shop/.cache/link
-guard shop/.ssh; fails show shop/.ssh; fails ls shop/.ssh
+fails guard shop/.ssh; fails show shop/.ssh; ls shop/.ssh
 
 # Docker's volume is read-only each time that it is shown.
 mkdir -p volumes/db; mkdir -m 0 volumes/db/_data; chattr +i volumes/db/_data

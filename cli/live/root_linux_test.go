@@ -1,0 +1,49 @@
+package live
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"colloid.net/internal/livedir"
+	"colloid.net/internal/resident"
+)
+
+func TestACommandWaitsForTheLock(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "lock")
+	first, err := awaitLock(t.Context(), path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if _, err := awaitLock(ctx, path); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("the wait for a taken lock has ended with %v", err)
+	}
+
+	first.Close()
+	second, err := awaitLock(t.Context(), path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	second.Close()
+}
+
+func TestAHolderOfFormat2SeesOnlyTheFirstFile(t *testing.T) {
+	old := resident.Process{Arguments: []string{`{"Directories": "/etc/colloid-directories.json"}`}}
+	current := old
+	current.Version = "1"
+
+	for d, isSeen := range map[livedir.Directory]bool{
+		{Path: "/opt/app/data"}:                                    true,
+		{Path: "/srv/app/.cache"}:                                  false,
+		{Path: "/srv/docker/volumes/db/_data", DockerVolume: "db"}: false,
+	} {
+		if sees(old, d) != isSeen || !sees(current, d) {
+			t.Errorf("%s is seen by the old holder: %t, and by today's: %t", d.Path, sees(old, d), sees(current, d))
+		}
+	}
+}

@@ -1,0 +1,236 @@
+package workloads
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"colloid.net/cli/accept"
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/deploy"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/live"
+	"colloid.net/cli/plan"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/workload"
+)
+
+// A directory that has filled a volume keeps that day's files unless it is live, and deleting the files of a live one deletes the
+// data. Neither is a safe default, so the operator chooses.
+
+// attachFlag is --attach, which has three states.
+type attachFlag struct {
+	flag  *pflag.Flag
+	value bool
+}
+
+func (f *attachFlag) register(a *client.App, command *cobra.Command) {
+	a.RegisterAccept(command, accept.StaleDirectory)
+	command.Flags().BoolVar(&f.value, "attach", false, "on a host, mount the volumes on their directories, such as ./data; --attach=false leaves those as they are")
+	f.flag = command.Flags().Lookup("attach")
+}
+
+func (f attachFlag) isSet() bool { return f.flag != nil && f.flag.Changed }
+
+// directoryChoice decides which directories one deploy makes live.
+type directoryChoice struct {
+	session *client.Session
+	project *compose.Project
+	flag    attachFlag
+	imports volumes.Import
+
+	isMade bool
+	chosen []live.Candidate
+}
+
+// watchDirectories has a deployment make the choice once it has a plan, and before its first change.
+func (f *applyFlags) watchDirectories(ctx context.Context, s *client.Session, d *deploy.Deployment, files fileFlags) (*directoryChoice, error) {
+	choice := &directoryChoice{session: s, project: files.opened, flag: f.attach, imports: files.imports}
+	hasOwnData := files.opened != nil && !files.selfContained && !files.copiesProject && !files.awaitImport
+
+	switch {
+	case f.endsMove:
+	case f.attach.value && !hasOwnData:
+		return nil, exit.Rejected("--attach needs a Compose project whose directories fill its volumes\n" +
+			"  Leave out the flag, and run `colloid volumes attach` afterwards.")
+	case f.attach.value && !live.IsHost(s):
+		return nil, exit.Rejected("--attach needs a host of the cluster, with Colloid's package and systemd\n" +
+			"  Leave out the flag, or run the command on the host that has the project's directory.")
+	case hasOwnData && !f.DryRun && len(d.Sources) > 0:
+		d.Preview = func(c *deploy.Change) (bool, error) { return false, choice.make(ctx, c) }
+	}
+	return choice, nil
+}
+
+func (d *directoryChoice) make(ctx context.Context, c *deploy.Change) error {
+	if d.isMade { // the plan is made again after a concurrent change
+		return nil
+	}
+	d.isMade = true
+
+	refusals, err := live.CheckPlaces(d.session, c.Fills)
+	if err != nil {
+		return err
+	}
+	if len(refusals) == 0 {
+		refusals, err = d.choose(ctx, c)
+	}
+	if err != nil {
+		return err
+	}
+
+	var messages []string
+	for _, r := range d.session.App.Unaccepted(refusals) {
+		messages = append(messages, r.String())
+	}
+	if len(messages) > 0 {
+		return exit.Rejected(messages...)
+	}
+	return nil
+}
+
+// choose sets chosen. It returns the refusals that the choice leaves.
+func (d *directoryChoice) choose(ctx context.Context, c *deploy.Change) (refusals []accept.Refusal, err error) {
+	a := d.session.App
+	all := d.candidates(c)
+	if !d.flag.value {
+		all = live.Possible(a, all)
+	}
+	if len(all) == 0 {
+		return nil, nil
+	}
+
+	isDeclined := d.flag.isSet() || a.Accepted.Has(accept.StaleDirectory)
+	switch {
+	case d.flag.value:
+	case isDeclined:
+		return nil, nil
+	case a.Dialect == client.DialectCompose: // Docker shares the directory, and its command has no such flag
+	case !a.IsInteractive():
+		return d.refuseScript(ctx, all)
+	case !askToAttach(a, all):
+		return nil, nil
+	}
+
+	d.chosen, err = live.Examine(ctx, d.session, d.project, all, live.AttachOptions{})
+	for _, directory := range d.chosen {
+		if directory.Obstacle != nil {
+			refusals = append(refusals, directory.Refusal())
+		}
+	}
+	return refusals, err
+}
+
+// candidates returns the directories that the choice is about: those of new volumes, or with --attach all that are not live.
+func (d *directoryChoice) candidates(c *deploy.Change) []live.Candidate {
+	var names []string
+	for _, fill := range c.Fills {
+		isFirst := fill.IsNew && d.isFilledHere(c, fill.Source)
+		isLacking := d.flag.value && !live.IsAttached(d.session.App, fill.Source.Directory, fill.Source.Volume)
+		if (isFirst && fill.IsUsed) || isLacking {
+			names = append(names, fill.Source.Volume)
+		}
+	}
+	if len(names) == 0 || !live.IsHost(d.session) {
+		return nil
+	}
+
+	specs := map[string]*workload.Spec{}
+	for _, st := range c.Steps {
+		specs[st.Key] = st.Spec
+	}
+	return slices.DeleteFunc(live.Candidates(d.project, specs, nil), func(c live.Candidate) bool { return !slices.Contains(names, c.Volume) })
+}
+
+// isFilledHere reports false for an absolute path whose volume gets other files than those that this machine has there.
+func (d *directoryChoice) isFilledHere(c *deploy.Change, fill workload.Fill) bool {
+	if !fill.IsOnHost {
+		return true
+	}
+	if d.imports.Host == "" {
+		return d.imports.StartEmpty && live.IsEmpty(fill.Directory)
+	}
+
+	here, _, _ := d.session.LocalCell()                         // on an error, this is no host
+	there, _ := client.FindCell(c.Status.Cells, d.imports.Host) // the import reports an unknown host
+	return here != "" && there.ID == here
+}
+
+// attachable returns the volumes whose directories could still be made live, if a deploy has filled any volume.
+func (d *directoryChoice) attachable(filled []*volumes.Fill) (names []string) {
+	if len(filled) == 0 || d.project == nil {
+		return nil
+	}
+
+	for _, c := range live.Attachable(d.session, d.project) {
+		names = append(names, c.Volume)
+	}
+	return names
+}
+
+// refuseScript returns a refusal if the command could attach a directory. An account without sudo cannot.
+func (d *directoryChoice) refuseScript(ctx context.Context, all []live.Candidate) ([]accept.Refusal, error) {
+	all, err := live.Examine(ctx, d.session, d.project, all, live.AttachOptions{})
+	all = slices.DeleteFunc(all, func(c live.Candidate) bool { return c.Obstacle != nil })
+	if err != nil || len(all) == 0 {
+		return nil, err
+	}
+
+	return []accept.Refusal{{Name: accept.StaleDirectory, Message: "a script must choose whether this host shares " + namesOfDirectories(all) + " with the services\n" +
+		"  With --attach, the directory has the current data, as under Docker. Deleting its files then deletes the data.\n" +
+		"  With --attach=false, it keeps today's files, and a backup of that path gets no new data."}}, nil
+}
+
+func askToAttach(a *client.App, all []live.Candidate) bool {
+	a.Talk("If you attach %s, this host shares the files with the services, as under Docker. Deleting the directory then deletes the data.\n"+
+		"Otherwise it keeps today's files, and a backup of that path gets no new data.", namesOfDirectories(all))
+
+	changes, _ := live.Describe(all)
+	for _, line := range changes {
+		a.Talk("Colloid would %s", line)
+	}
+	return a.Ask("Attach %s? [y/N]", namesOfDirectories(all)) == client.Yes
+}
+
+func namesOfDirectories(all []live.Candidate) string {
+	var names []string
+	for _, c := range all {
+		names = append(names, c.Name)
+	}
+	return strings.Join(names, " and ")
+}
+
+// finish attaches the chosen directories, and adds a failure to the outcome of the deployment. It does so even if the services have
+// not become ready, because the next deploy is no longer the first.
+func (d *directoryChoice) finish(ctx context.Context, deployment *deploy.Deployment, outcome error) error {
+	if len(d.chosen) == 0 || len(deployment.Steps) == 0 || ctx.Err() != nil {
+		return outcome
+	}
+
+	// A deploy that copies nothing need not have waited for its volumes.
+	err := d.session.Await(ctx, client.Within(client.DefaultTimeout, func() (bool, error) {
+		status, err := d.session.Status()
+		isPending := func(c live.Candidate) bool {
+			v := plan.FindVolume(status, c.Group)
+			return c.Obstacle == nil && (v == nil || v.Owner == "")
+		}
+		return err == nil && (outcome != nil || !slices.ContainsFunc(d.chosen, isPending)), err
+	}))
+	if err == nil || errors.Is(err, client.ErrTimeout) {
+		err = live.AttachAll(ctx, d.session, d.project, d.chosen, live.AttachOptions{})
+	}
+
+	const remedy = "the project is deployed, but not all of its directories are live\n  Remove the cause, and run `colloid volumes attach`."
+	switch {
+	case err == nil:
+		return outcome
+	case outcome == nil:
+		return exit.WithLine(err, remedy)
+	}
+	return exit.WithLine(outcome, err.Error())
+}

@@ -1,0 +1,37 @@
+package main
+
+// directoryMutants each leave a path of a host with old data, or let a live directory do harm.
+var directoryMutants = []mutant{
+	{
+		name:  "directories-format-2-sees-dockers-volume",
+		file:  "internal/livedir/list.go",
+		edits: []edit{{`d.IsReadOnly() || hostaccess`, `hostaccess`}},
+		suite: suite{"internal/livedir", "TestTheFirstFileHasOnly"},
+	},
+	{
+		name:  "directories-no-wait-for-the-lock",
+		file:  "cli/live/root_linux.go",
+		edits: []edit{{"unix.LOCK_EX)", "unix.LOCK_EX|unix.LOCK_NB)"}},
+		suite: suite{"cli/live", "TestACommandWaitsForTheLock"},
+	},
+	{
+		name:  "directories-file-chooses-a-sensitive-path",
+		file:  "cli/live/candidate.go",
+		edits: []edit{{`danger != "" && !isOwn`, `danger != "" && !isOwn && false`}},
+		suite: suite{"cli/live", "TestWhichPathsCanBeLive"},
+	},
+	{
+		name:  "directories-build-reads-the-old-files",
+		file:  "cli/compose/needed.go",
+		edits: []edit{{"directory, aside); err", "directory); err"}},
+		suite: suite{"cli/live", "TestABuildMustIgnore"},
+	},
+	{
+		name:  "directories-detached-container-gets-a-volume",
+		file:  "cli/docker/link/volumes.go",
+		edits: []edit{{`command == "run" && isInForeground(arguments)`, `command == "run"`}},
+		suite: suite{"cli/docker/link", "TestOnlyAForegroundRun"},
+	},
+}
+
+func init() { mutants = append(mutants, directoryMutants...) }
