@@ -9,6 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/plan"
@@ -27,11 +29,13 @@ func detachCommand(a *client.App) *cobra.Command {
 		Use:   "detach [DIR]",
 		Short: "Turn a live directory into an ordinary one, with the current data",
 		Long: `Replaces a live directory with a copy of its files, which Docker can then use. Without DIR, the command detaches all
-live directories below the working directory. Stop the project first. The command needs root or sudo.
+live directories of the project, including absolute paths and Docker's volumes. Stop the project first. The command needs root or sudo.
 
+The copy keeps owners, modes, times, ACLs and extended attributes. It leaves out the set-ID bits of files, capabilities and devices.
 The volume keeps its data, and the services use that volume again if Colloid starts them.
 
-With --no-data, the command only removes the directory. That works without a cluster, and after the volume was deleted.`,
+With --no-data, the command only removes the directory, and Docker's volume gets its old files back.
+That works without a cluster, and after the volume was deleted.`,
 		Example: "  colloid stop && colloid volumes detach\n  colloid volumes detach ./data --no-data",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -49,10 +53,10 @@ With --no-data, the command only removes the directory. That works without a clu
 	}
 
 	command.Flags().BoolVar(&noData, "no-data", false, "remove the directory, and copy no files")
-	return command
+	return a.InProject(command)
 }
 
-// selectAttached returns the live directory that the arguments name, or else those below the working directory.
+// selectAttached returns the live directory that the arguments name, or else those of the project.
 func selectAttached(a *client.App, arguments []string, noData bool) (livedir.List, error) {
 	list, err := Read(a)
 	if err != nil {
@@ -60,11 +64,7 @@ func selectAttached(a *client.App, arguments []string, noData bool) (livedir.Lis
 	}
 
 	if len(arguments) == 0 {
-		top := filetree.ResolveNew(".")
-		if selected := list.Without(func(d livedir.Directory) bool { return !workload.IsWithin(d.Path, top) }); len(selected) > 0 {
-			return selected, nil
-		}
-		return nil, notLive(list, "no live directory is below "+top)
+		return selectOfProject(a, list)
 	}
 
 	path := resolveParent(arguments[0])
@@ -77,6 +77,64 @@ func selectAttached(a *client.App, arguments []string, noData bool) (livedir.Lis
 		return livedir.List{{Path: path}}, nil
 	}
 	return nil, notLive(list, path+" is not a live directory")
+}
+
+// selectOfProject returns the live directories of the selected project, and those below its directory. Without a project, it returns
+// those below the working directory.
+func selectOfProject(a *client.App, list livedir.List) (livedir.List, error) {
+	project, _ := a.LocalProject() // a file that no longer loads must not keep a directory locked
+	moved, err := movedlist.Read(a.Variable)
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w", err)
+	}
+
+	top := filetree.ResolveNew(".")
+	entry := moved.InDirectory(top)
+	if project.Name != "" {
+		entry = moved.Project(project.Spelling)
+	}
+
+	volumes := volumesOf(project.File, entry)
+	switch {
+	case project.File != nil && a.Project.HasOnlyName(): // the file may be that of another project
+		top = ""
+	case project.File != nil:
+		top = filetree.ResolveNew(project.File.Model().WorkingDir)
+	case project.Name != "" && entry != nil:
+		top = filetree.ResolveNew(entry.Directory)
+	case project.Name != "":
+		top = ""
+	}
+
+	selected := list.Without(func(d livedir.Directory) bool {
+		return !slices.Contains(volumes, d.Volume) && (top == "" || !workload.IsWithin(d.Path, top))
+	})
+	if len(selected) == 0 {
+		return nil, notLive(list, cmp.Or(project.Spelling, top)+" has no live directory")
+	}
+	return selected, nil
+}
+
+// volumesOf returns the volumes that a Compose file mounts in any profile, and those that a move has filled. Both may be nil.
+func volumesOf(file *compose.Project, entry *movedlist.Project) (names []string) {
+	if file != nil {
+		for service := range file.Model().AllServices() {
+			block, _ := file.PartialService(file.WorkloadName(service))
+			for _, fill := range block.Fills {
+				names = append(names, fill.Volume)
+			}
+		}
+	}
+
+	if entry != nil {
+		for _, source := range entry.Sources {
+			names = append(names, source.Volume)
+		}
+		for _, name := range entry.Volumes {
+			names = append(names, compose.NativeName(name))
+		}
+	}
+	return names
 }
 
 func notLive(list livedir.List, text string) error {
@@ -124,6 +182,10 @@ func detach(ctx context.Context, a *client.App, selected livedir.List, noData bo
 		}
 
 		a.Result.Add(client.KindVolume, cmp.Or(d.Volume, filepath.Base(d.Path)), "detached")
+		if noData && d.IsReadOnly() {
+			a.Data("%s no longer shows Colloid's volume", d.Path)
+			continue
+		}
 		if noData {
 			a.Data("%s is removed", d.Path)
 			continue

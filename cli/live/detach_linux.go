@@ -12,9 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/output"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
+	"colloid.net/ipc/fence"
 )
 
 // detach is root's half of `colloid volumes detach`. The entry goes last, because a placeholder without one would lose its guard.
@@ -40,6 +42,10 @@ func (h *host) detach() (disarmed []string, err error) {
 		return nil, err
 	}
 
+	// `colloid moved rm` gives a project to Docker only with the current files.
+	if err := movedlist.NoteReturned(h.app.Variable, h.Volume, !h.NoData); err != nil {
+		h.app.Talk("warning: cannot record the copy, so `colloid moved rm` will ask for an export: %v", err)
+	}
 	return disarmed, h.writeList(h.list.Without(func(d livedir.Directory) bool { return d.Path == h.Path }))
 }
 
@@ -63,7 +69,8 @@ func (h *host) copyOut(mount hostaccess.Mount) (disarmed []string, err error) {
 		return nil, fmt.Errorf("a process is writing there: %w", err)
 	}
 	defer func() {
-		if err != nil {
+		// One writable moment would let `docker volume prune` empty the volume.
+		if err != nil && !h.IsReadOnly() {
 			err = errors.Join(err, setReadOnly(source, false))
 		}
 	}()
@@ -87,8 +94,16 @@ func (h *host) copyOut(mount hostaccess.Mount) (disarmed []string, err error) {
 	}
 	defer private.Close()
 
+	// Each copied file would inherit the ACL of the project's directory.
+	if err := removeAttribute(livedir.PathOf(private)+"/.", fence.DefaultACL); err != nil {
+		return nil, err
+	}
+
 	copied := entry{private, "files"}
 	if err := h.copyFiles(source, copied); err != nil {
+		return nil, err
+	}
+	if err := removeAttribute(copied.pinned(), fillAttribute); err != nil {
 		return nil, err
 	}
 	disarmed, err = disarm(copied.pinned())
@@ -114,6 +129,18 @@ func (h *host) copyOut(mount hostaccess.Mount) (disarmed []string, err error) {
 
 		return os.NewSyscallError("rename the copy", unix.Renameat(int(private.Fd()), copied.name, e.fd(), e.name))
 	})
+}
+
+// fillAttribute is the mark that volumed leaves on the top directory of a volume that it has filled.
+const fillAttribute = "user.colloid.source"
+
+// removeAttribute removes an extended attribute that a directory may lack.
+func removeAttribute(path, name string) error {
+	err := unix.Lremovexattr(path, name)
+	if err != nil && !errors.Is(err, unix.ENODATA) && !errors.Is(err, unix.EOPNOTSUPP) {
+		return os.NewSyscallError("remove the attribute "+name+" from the copy", err)
+	}
+	return nil
 }
 
 // openPrivate opens a directory that only root may enter. The project's owner could have exchanged it for another.

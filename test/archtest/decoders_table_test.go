@@ -132,6 +132,7 @@ var unfuzzed = map[string]string{
 	"cli/docker/engine DataDirectory":          "passes its input to encoding/json",
 	"cli/docker/engine Client.Query":           "passes its input to encoding/json",
 	"cli/docker/move parseDigest":              "only scans a digest that this process has computed",
+	"cli/docker/movedlist ReadReturned":        "passes root's own file to encoding/json",
 	"cli/docker/hostsetup keyOf":               "passes its input to encoding/json",
 	"cli/docker/hostsetup listInputCommand":    "passes its input to encoding/json",
 	"cli/docker/hostsetup operatorLines":       "passes its input to syntax.Parse",

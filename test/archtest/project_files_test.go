@@ -17,6 +17,7 @@ var fileReaders = regexp.MustCompile(`^os\.(Open\w*|ReadFile|ReadDir|Readlink|Di
 var otherFiles = map[string]string{
 	"cli/filetree/":                 "it is the one reader of a project's files",
 	"cli/host/":                     "the state and the settings of the local cell",
+	"cli/compose/live.go":           "only whether a mounted directory has a file",
 	"cli/docker/movedlist/":         "the host's list and links",
 	"cli/edits/host.go":             "the host's records and its pinned key",
 	"cli/edits/lock_linux.go":       "the locks of those records",

@@ -189,7 +189,7 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 		h.asAdmin("cd notes; colloid stop; colloid volumes detach; colloid delete -p notes; colloid moved rm notes", "ordinary directory", `["shell"]`)
 		in("stat -c %u:%a data/shell data/inbox; test ! -e .data.colloid-copy", "0:755\n0:2755")
 		in(`! mountpoint -q data; test ! -e /etc/colloid-directories.json; stat -c %u:%a data/settings
-			docker container prune --force; docker compose up -d`, "999:600")
+			docker compose up -d`, "999:600")
 		await("docker.distrib compose logs", "started with last")
 		in("dpkg --remove colloid")
 	})

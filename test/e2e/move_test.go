@@ -56,9 +56,7 @@ func moveFromDockerAndBack(t *testing.T, h dockerHost) {
 	h.shell("curl -sm 5 --retry 9 --retry-all-errors "+h.Address.String()+":8081/passwd", "root")
 	h.asRoot("iptables -S FORWARD | grep -e '-P FORWARD DROP'; test $(iptables -S FORWARD | grep -c colloid+) = 2")
 
-	for _, start := range []string{"colloid delete -p shop", "colloid volumes export shop-db-0", "colloid volumes export shop-files-0", "colloid moved rm shop"} {
-		h.asAdmin("cd shop; " + documentedBlock(t, moveGuide, start))
-	}
+	h.returnWithExport("shop")
 	customer.checkOrders(execInDocker)
 
 	// Colloid's volumes are out of date now.

@@ -4,19 +4,15 @@ package hostsetup
 import (
 	"context"
 	"encoding/json"
-	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/asroot"
 	"colloid.net/cli/client"
-	"colloid.net/cli/client/paths"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
-	"colloid.net/internal/livedir"
 )
 
 var onHost = client.Properties{Scope: client.ScopeHost}.Annotations()
@@ -32,7 +28,7 @@ containers then work in Colloid's commands. Once docker is linked to Colloid, th
 	}
 
 	command.AddCommand(listCommand(a), removeCommand(a), linkCommand(a), unlinkCommand(a), listInputCommand(a))
-	command.AddCommand(journalCommand(a), keygenCommand(a))
+	command.AddCommand(journalCommand(a), keygenCommand(a), dropCommand(a))
 	return command
 }
 
@@ -67,64 +63,6 @@ func listCommand(a *client.App) *cobra.Command {
 
 	format.Register(command, []movedlist.Project{})
 	return command
-}
-
-func removeCommand(a *client.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "rm PROJECT",
-		Short: "Give a project's names back to Docker",
-		Long: `Takes the project off the list, so that docker commands for it go to Docker again. The command stops nothing, and copies
-no data: Docker's volumes are as old as the move. It needs root or sudo.`,
-		Example:     "  colloid moved rm shop",
-		Args:        cobra.ExactArgs(1),
-		Annotations: onHost,
-		RunE: func(command *cobra.Command, arguments []string) error {
-			list, err := movedlist.Read(a.Variable)
-			if err != nil {
-				return exit.Errorf(exit.Failed, "%w", err)
-			}
-			if list.Project(arguments[0]) == nil {
-				return exit.Errorf(exit.Failed, "project %s is not on the list\n  List the projects with `colloid moved`.", arguments[0])
-			}
-
-			if err := refuseLive(list.Project(arguments[0])); err != nil {
-				return err
-			}
-			if err := Remove(command.Context(), a, arguments[0]); err != nil {
-				return err
-			}
-			warnOfAnonymous(a, list.Project(arguments[0]))
-			a.Result.Add(client.KindProject, arguments[0], "unlisted")
-			return nil
-		},
-	}
-}
-
-// anonymousName matches the names that Docker makes up for volumes.
-var anonymousName = regexp.MustCompile(`^[0-9a-f]{64}$`)
-
-// warnOfAnonymous names the volumes that Docker Compose finds only through a container. The move has removed the containers.
-func warnOfAnonymous(a *client.App, p *movedlist.Project) {
-	for _, name := range p.Volumes {
-		if anonymousName.MatchString(name) {
-			a.Talk("warning: a new container of Docker gets an EMPTY volume in place of the anonymous volume %s\n"+
-				"  Before you start the project, give the Compose file an external volume with that name, and mount it in the anonymous one's place.", name)
-		}
-	}
-}
-
-// refuseLive keeps Docker from getting a project whose directories are still Colloid's volumes.
-func refuseLive(p *movedlist.Project) error {
-	directories, err := livedir.Read(livedir.ListPath(paths.SystemConfigDirectory))
-	if err != nil {
-		return exit.Errorf(exit.Failed, "%w", err)
-	}
-
-	if d := directories.Overlapping(filetree.ResolveNew(p.Directory)); d != nil {
-		return exit.Errorf(exit.Failed, "%s is a live directory, on which Docker must not start %s\n"+
-			"  Stop the project, and run `colloid volumes detach` in its directory first.", d.Path, p.Name)
-	}
-	return nil
 }
 
 func linkCommand(a *client.App) *cobra.Command {
@@ -229,10 +167,10 @@ func Remove(ctx context.Context, a *client.App, name string) error {
 		return nil
 	}
 	if writesList(a) {
-		return exit.Wrap("unlist the project", movedlist.Remove(a.Variable, name))
+		return drop(a, name)
 	}
 
-	_, err := AsRoot(ctx, a, nil, "moved", "rm", "--", name)
+	_, err := AsRoot(ctx, a, nil, "moved", "drop", "--", name)
 	return err
 }
 

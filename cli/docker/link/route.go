@@ -125,6 +125,9 @@ func (r *router) command(name string, arguments []string) []step {
 	case "run", "create":
 		return r.refuseMentions(name, r.admitLive(name, arguments, mentionsInRun(arguments)))
 	case "volume":
+		if refusal := r.refuseVolumeRemoval(arguments); refusal != nil {
+			return refusal
+		}
 		return r.refuseMentions(name, r.admitLive(name, arguments, mentionsIn(name, arguments)))
 	case "stats":
 		if !slices.ContainsFunc(arguments, func(word string) bool { _, c := r.list.Container(word); return c != nil }) {

@@ -168,6 +168,7 @@ func TestRoutes(t *testing.T) {
 
 		{"docker volume inspect -f {{.Mountpoint}} album_data", "refuse: colloid volumes export"},
 		{"docker volume rm album_data", "refuse: /usr/bin/docker.distrib"},
+		{"docker volume rm -f album_data", "refuse: colloid delete -p album --volumes --only album-data"},
 		{"docker volume rm forge", "docker"},
 		{"docker run --rm -v album_data:/data:ro box tar c /data", "refuse: volume album_data"},
 		{"docker run -itvalbum_data:/data box", "refuse: volume album_data"},

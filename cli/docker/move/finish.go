@@ -263,7 +263,7 @@ func (m *Move) wayBack() string {
 		"  To go on with Colloid, remove the cause and repeat the command" + m.where() + ". Nothing is copied again.\n" +
 		"  To return to Docker's data, which lacks any later writes, run these commands" + m.where() + ":\n" +
 		"    " + cmdline.Format("colloid delete -p %s", name) + "\n" + m.edgeOff() +
-		"    " + cmdline.Format("colloid moved rm %s", name) + "\n" +
+		"    " + cmdline.Format("colloid moved rm %s --accept exported", name) + "\n" +
 		"    " + docker.Advice("compose", "up", "-d", "--force-recreate")
 }
 

@@ -1,0 +1,115 @@
+package hostsetup
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/accept"
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// checkReturned refuses each group of a deleted project that has files which `colloid volumes detach` has not copied back.
+func (r *removal) checkReturned(ctx context.Context, s *client.Session) (refusals []accept.Refusal, _ error) {
+	returned, err := movedlist.ReadReturned(r.app.Variable)
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w", err)
+	}
+	lastRun, err := r.lastRun(s)
+	if err != nil {
+		return nil, err
+	}
+
+	isCurrent := func(volume string) bool {
+		isLease := strings.HasSuffix(volume, "-lease") && r.sourceOf(volume) == "" // it has no files
+		return isLease || returned[volume].After(lastRun)
+	}
+	for _, v := range r.status.Volumes {
+		if !r.hasGroup(v.Name) {
+			continue
+		}
+
+		members, err := volumes.MountedMembers(ctx, s, r.status, v.Name)
+		if err != nil {
+			message := fmt.Sprintf("cannot tell whether Docker has the current files of %s: %v\n  See `colloid volumes`.", v.Name, err)
+			refusals = append(refusals, accept.Refusal{Name: accept.Exported, Message: message})
+		}
+		if stale := slices.DeleteFunc(members, isCurrent); len(stale) > 0 {
+			refusals = append(refusals, accept.Refusal{Name: accept.Exported, Message: r.describeExport(v.Name, stale)})
+		}
+	}
+	return refusals, nil
+}
+
+// hasGroup reports whether a group, such as shop-db-0, may have the project's data. A group is named after one of its volumes.
+func (r *removal) hasGroup(name string) bool {
+	group, _ := workload.SplitVolumeGroup(name)
+	isUsed := slices.ContainsFunc(r.status.Workloads, func(w api.WorkloadStatus) bool { return w.VolumeGroup == group })
+	return r.sourceOf(group) != "" || (r.isOwnName(group) && !isUsed)
+}
+
+// lastRun returns when this host has last seen a change of one of the project's containers. A copy from before that is out of date.
+func (r *removal) lastRun(s *client.Session) (last time.Time, _ error) {
+	var events []api.Event
+	if err := s.Call(api.CodeEvents, binary.BigEndian.AppendUint64(nil, 0), &events); err != nil {
+		return last, s.Explain("events", err)
+	}
+
+	for _, e := range events {
+		isOwn := func(c movedlist.Container) bool { return compose.NativeName(r.Name+"-"+c.Service) == e.Workload }
+		if e.Cell != "" && e.Alarm == nil && slices.ContainsFunc(r.Containers, isOwn) {
+			last = e.Time
+		}
+	}
+	return last, nil
+}
+
+// describeExport returns the refusal for some volumes of a group, with the commands that give their files to Docker.
+func (r *removal) describeExport(group string, members []string) string {
+	archive := group + ".tar"
+	lines := []string{
+		"Docker lacks the current files of " + strings.Join(members, ", "),
+		"  To copy them back, run these commands:",
+		"    " + cmdline.Format("colloid volumes export %s %s", group, archive),
+	}
+
+	var unplaced []string
+	for _, volume := range members {
+		path := r.sourceOf(volume)
+		if info, err := os.Lstat(path); path == "" || (err == nil && !info.IsDir()) {
+			unplaced = append(unplaced, volume)
+			lines = append(lines, "    "+extraction(archive, volume, "."))
+			continue
+		}
+
+		// A new directory gets its own owner, mode and ACL from the archive, and passes on no old ACL.
+		scratch := path + ".export"
+		lines = append(lines,
+			"    "+cmdline.Format("sudo mkdir -p %s %s", scratch, path),
+			"    "+extraction(archive, volume, scratch),
+			"    "+cmdline.Format("sudo mv -T %s %s", path, path+".old"),
+			"    "+cmdline.Format("sudo mv -T %s %s", scratch+"/"+volume, path),
+			"    "+cmdline.Format("sudo rmdir %s", scratch))
+	}
+
+	if len(unplaced) > 0 {
+		lines = append(lines, "  Then put the files of "+strings.Join(unplaced, ", ")+" where the Compose file mounts them.")
+	}
+	return strings.Join(lines, "\n")
+}
+
+// extraction returns the command that unpacks a volume. Without the pattern, tar leaves out ACLs, and the group gets the rights of their mask.
+func extraction(archive, volume, directory string) string {
+	return cmdline.Format("sudo tar -C %s", directory) + " --numeric-owner --xattrs --xattrs-include='*' " + cmdline.Format("-xf %s %s", archive, volume)
+}

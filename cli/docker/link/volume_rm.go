@@ -1,0 +1,37 @@
+package link
+
+import (
+	"slices"
+
+	"colloid.net/cli/compose"
+	"colloid.net/cli/docker/movedlist"
+	"colloid.net/internal/cmdline"
+)
+
+// refuseVolumeRemoval refuses `docker volume rm` for a volume that has moved. It returns nil for any other arguments of `docker volume`.
+// The operator usually wants an empty volume, as for a new major version of a database.
+func (r *router) refuseVolumeRemoval(arguments []string) []step {
+	if len(arguments) == 0 || (arguments[0] != "rm" && arguments[0] != "remove") {
+		return nil
+	}
+
+	for _, name := range arguments[1:] {
+		project := r.list.WithVolume(name)
+		if project == nil {
+			continue
+		}
+
+		volume := compose.NativeName(name)
+		if at := slices.IndexFunc(project.Sources, func(s movedlist.Source) bool { return s.DockerVolume == name }); at >= 0 {
+			volume = project.Sources[at].Volume
+		}
+
+		remedies := "\n  To delete its current data, run `" + cmdline.Format("colloid delete -p %s --volumes --only %s", project.Name, volume) +
+			"`. The next `docker compose up -d` then starts with an empty volume."
+		for _, command := range deleteOldFiles(r.live, r.docker, []string{name}) {
+			remedies += "\n  To delete only Docker's old copy, run `" + command + "`."
+		}
+		return refuse("volume %s of project %s has moved to Colloid%s", name, project.Name, remedies)
+	}
+	return nil
+}
