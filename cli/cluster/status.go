@@ -13,6 +13,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/live"
 	"colloid.net/cli/output"
@@ -88,6 +89,7 @@ func (v statusView) read(s *client.Session) (*api.Status, error) {
 		if err == nil {
 			volumes.ExplainSplit(status, s.StatusOfPeer)
 			live.RaiseStale(s, status)
+			hostsetup.RaiseOutdated(s, status)
 		}
 		return status, err
 	}

@@ -296,6 +296,7 @@ type request struct {
 	// OnlyChecks asks for the refusals that need no fingerprint, and for no change. IsMoving is as in AttachOptions.
 	OnlyChecks bool `json:"only_checks,omitempty"`
 	IsMoving   bool `json:"is_moving,omitempty"`
+	Compares   bool `json:"compares,omitempty"` // OnlyChecks has a fingerprint too
 
 	Detaches bool `json:"detaches,omitempty"`
 	NoData   bool `json:"no_data,omitempty"`

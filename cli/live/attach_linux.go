@@ -51,6 +51,9 @@ func (h *host) check() (link string, err error) {
 	if err := checkFileSystem(h.Path); err != nil {
 		return "", fmt.Errorf("it cannot be locked on this file system: %w\n  Move it to ext4, XFS or Btrfs.", err)
 	}
+	if h.Compares {
+		return "", h.compareOriginal()
+	}
 	return firstLink(h.Path), nil
 }
 

@@ -99,6 +99,7 @@ type finder struct {
 // Candidates returns the directories that stand for the volumes of some workloads of a project, ordered by path. sources are the
 // paths that have filled them in a move. Such a path counts where the Compose file names none.
 func Candidates(project *compose.Project, specs map[string]*workload.Spec, sources []movedlist.Source) (all []Candidate) {
+	project.KeepDeployedLive(specs)
 	f := finder{project: project, specs: specs, sources: sources}
 	f.table, _ = hostaccess.LocalMounts() // root reports a table that cannot be read
 
@@ -257,6 +258,10 @@ func sourcesOf(ctx context.Context, a *client.App, project *compose.Project) (so
 // Lacking returns the directories of a deployed project, with those of Docker's volumes, that are not live on this host. It
 // changes nothing.
 func Lacking(ctx context.Context, s *client.Session, project *compose.Project) ([]Candidate, error) {
+	return findLacking(ctx, s, project, AttachOptions{})
+}
+
+func findLacking(ctx context.Context, s *client.Session, project *compose.Project, o AttachOptions) ([]Candidate, error) {
 	all, err := deployedCandidates(ctx, s, project)
 	if err != nil {
 		return nil, err
@@ -277,7 +282,7 @@ func Lacking(ctx context.Context, s *client.Session, project *compose.Project) (
 		}
 		lacking = append(lacking, c)
 	}
-	return Examine(ctx, s, project, lacking, AttachOptions{})
+	return Examine(ctx, s, project, lacking, o)
 }
 
 // Examine asks root for the obstacles of some candidates. It changes nothing. A missing directory that cannot be live misleads no

@@ -10,6 +10,10 @@ var (
 		"A project has moved from Docker with `--accept stale-directory`, so a path of this host has the data of the day of the move.",
 		"Run `colloid volumes attach` in the project's directory. If no program needs the path, rename or delete it.")
 
+	AlarmMoveOutdated = defineAlarm("move-outdated",
+		"An earlier version has moved a project from this host's Docker, or the key of the docker command lacks a right that a project needs.",
+		"As an admin, run `colloid moved update` on that host.")
+
 	AlarmDirectoryUnguarded = defineAlarm("directory-unguarded",
 		"A live directory has been moved, replaced or covered, so Colloid cannot lock it. A backup job may find no files there.",
 		"Run `colloid volumes attach` in the project's directory, or give up the live directory with `colloid volumes detach`.")
