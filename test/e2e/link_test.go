@@ -41,6 +41,19 @@ ExecStop=/usr/bin/docker compose down
 WantedBy=multi-user.target
 `
 
+// oddUnit has the calls that would go wrong after a move, and one whose failure does not matter.
+const oddUnit = `[Service]
+Type=oneshot
+ExecStartPre=-docker compose -f /srv/shop/compose.yaml pull --policy always
+ExecStartPre=docker compose --project-directory /srv/shop rm
+ExecStart=/bin/sh -c "cd /srv/shop && /usr/libexec/docker/cli-plugins/docker-compose up -d"
+ExecStop=docker compose -p shop stop -t 30
+ExecStopPost=sudo docker compose -p shop down
+
+[Install]
+WantedBy=multi-user.target
+`
+
 // linkedServer is a Docker host on which root works, beside a second host.
 type linkedServer struct{ dockerHost }
 
@@ -87,6 +100,14 @@ func (h linkedServer) moveShop() {
 	h.expectAs("root", 2, "systemctl daemon-reload; "+move, "systemctl restart "+shopUnit)
 
 	h.asRoot("systemctl restart " + shopUnit)
+	h.install("/etc/systemd/system/odd.service", oddUnit)
+	said = h.expectAs("root", 2, "systemctl enable odd; "+move, "through sudo", "calls /usr/libexec/docker", "no command rm", "does not support -t")
+	h.t.Log(said)
+	if strings.Contains(said, "--policy") {
+		h.t.Error("a command that may fail refuses the move")
+	}
+
+	h.asRoot("systemctl disable odd")
 	h.t.Log(h.asRoot(move, shopUnit+": down, up", "link /usr/bin/docker", "shop has moved from Docker"))
 	h.asRoot("cd /srv/sensor; colloid up --from-docker=sensor", "can only run commands")
 
@@ -145,6 +166,12 @@ func (h linkedServer) restartBeneathUnit() {
 	isUntouched("systemctl stop docker.socket docker; ! systemctl is-active " + shopUnit)
 	isUntouched("systemctl start " + shopUnit)
 	h.t.Log(h.asRoot("journalctl -n 20 -o cat -u "+shopUnit, "this down does nothing", "keeps its release"))
+
+	// No unit from before the move is ordered after Colloid.
+	h.asRoot("systemctl stop colloid.target 'colloid-*'; systemctl restart --no-block docker " + shopUnit)
+	h.awaitText("journalctl -n 3 -o cat -u "+shopUnit, "waiting for Colloid")
+	h.asRoot("systemctl start colloid.target")
+	h.awaitText("systemctl is-active "+shopUnit, "active")
 
 	// After this boot, nothing would start a project that the shutdown has stopped.
 	h.asRoot("systemctl disable " + shopUnit)

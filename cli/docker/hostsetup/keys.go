@@ -195,7 +195,7 @@ func grantKey(ctx context.Context, a *client.App, holder string, key trust.Key, 
 	}
 
 	for i, command := range commands {
-		err := runQuietly(ctx, a, command)
+		err := RunQuietly(ctx, a, command)
 		if err == nil {
 			continue
 		}
@@ -249,8 +249,8 @@ func byProject(specs []*workload.Spec) (groups [][]*workload.Spec) {
 	return groups
 }
 
-// runQuietly runs a command whose effect the move's plan has announced.
-func runQuietly(ctx context.Context, a *client.App, command []string) error {
+// RunQuietly runs another command of the CLI, and prints nothing of it.
+func RunQuietly(ctx context.Context, a *client.App, command []string) error {
 	defer func(shown io.Writer) { a.Errors = shown }(a.Errors)
 	a.Errors = io.Discard
 	return a.Run(ctx, command...)

@@ -1,17 +1,21 @@
 package move
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/paths"
+	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/docker/units"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 )
 
@@ -36,8 +40,14 @@ func (m *Move) checkUnits(ctx context.Context, _ *client.Session, p *proposal) (
 
 		p.units = append(p.units, describeUnit(u))
 		refusals = append(refusals, refusalsOf(foregroundObstacles(u)...)...)
-		if isLinked {
-			refusals = append(refusals, refusalsOf(bypassObstacles(u, links)...)...)
+		if !isLinked || !u.IsInUse() {
+			continue
+		}
+
+		for _, c := range u.Calls {
+			if obstacle := cmp.Or(bypassObstacle(u, c, links), m.commandObstacle(ctx, u, c)); obstacle != "" {
+				refusals = with(refusals, accept.Refusal{Message: obstacle})
+			}
 		}
 	}
 	return refusals, nil
@@ -79,10 +89,7 @@ func foregroundObstacles(u units.Unit) []string {
 		u.Name, c.Command)}
 	settings := []string{"[Service]", "Type=oneshot", "RemainAfterExit=yes", "Restart=no"}
 
-	place := "the unit's ExecStart"
-	if c.Script != "" {
-		place = c.Script
-	}
+	place := cmp.Or(c.Script, "the unit's ExecStart")
 	switch {
 	case c.Command != "up":
 		lines = append(lines, "Remove that command from "+place+", and let `up -d` start the project.")
@@ -99,17 +106,41 @@ func foregroundObstacles(u units.Unit) []string {
 	return []string{strings.Join(append(lines, "Then run "+restart+", which restarts the project under Docker."), "\n  ")}
 }
 
-// bypassObstacles refuses a unit whose calls would still reach Docker after the move.
-func bypassObstacles(u units.Unit, links movedlist.Links) []string {
-	at := slices.IndexFunc(u.Calls, func(c units.Call) bool { return !links.Intercept(c.Words[0]) })
-	if at < 0 || !u.IsInUse() {
-		return nil
+// thenReload ends the remedy for a unit that need not be restarted.
+const thenReload = " Then run `systemctl daemon-reload`."
+
+// bypassObstacle returns the reason why the link would not get a call, or would take it for an operator's, or "".
+func bypassObstacle(u units.Unit, c units.Call, links movedlist.Links) string {
+	switch {
+	case !links.Intercept(c.Words[0]):
+		return fmt.Sprintf("the unit %s calls %s, which does not lead to Colloid, so it could start the project on Docker's old data\n"+
+			"  In %s, call `%s compose` instead."+thenReload, u.Name, c.Words[0], cmp.Or(c.Script, "the unit"), links.Docker())
+	case c.Login != "" && !u.IsTimed && (c.EndsContainers() || c.Command == "up"):
+		return fmt.Sprintf("the unit %s runs Compose through %s, which hides the unit, so a reboot of this host would stop or deploy the project on all hosts\n"+
+			"  Remove %[2]s from those commands, and choose the account with User= instead."+thenReload, u.Name, c.Login)
+	}
+	return ""
+}
+
+// helpFlag matches the words that give --help a value.
+var helpFlag = regexp.MustCompile(`^(--help|-\w*h)=`)
+
+// commandObstacle returns the reason why Colloid would refuse a call, or "". After `systemctl restart`, such a unit would leave
+// the project down.
+func (m *Move) commandObstacle(ctx context.Context, u units.Unit, c units.Call) string {
+	// The text of a shell may handle the failure, and one that ends with its unit gets another command anyway.
+	if c.IsWrapped || c.MayFail || u.Foreground() != nil {
+		return ""
 	}
 
-	c, place := u.Calls[at], "the unit"
-	if c.Script != "" {
-		place = c.Script
+	// With --help, a command only parses its flags, so no argument may turn that off. Only Compose's commands have --no-ansi.
+	arguments := slices.DeleteFunc(slices.Clone(c.Arguments), helpFlag.MatchString)
+	err := hostsetup.RunQuietly(ctx, m.app, slices.Concat([]string{c.Command, "--help", "--no-ansi"}, arguments))
+	if err == nil {
+		return ""
 	}
-	return []string{fmt.Sprintf("the unit %s calls %s, which does not lead to Colloid, so it could start the project on Docker's old data\n"+
-		"  In %s, call `%s compose` instead. Then run `systemctl daemon-reload`.", u.Name, c.Words[0], place, links.Docker())}
+
+	cause, _, _ := strings.Cut(err.Error(), output.Detail)
+	return fmt.Sprintf("the unit %s runs `%s`, which would fail after the move: %s\n  Change or remove that %s line."+thenReload,
+		u.Name, cmdline.Format("%s", c.Words), cause, c.Setting)
 }

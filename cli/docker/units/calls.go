@@ -18,10 +18,14 @@ type Call struct {
 	Setting   string // such as ExecStart
 	Script    string // the file that has the line, or "" for the unit itself
 	IsWrapped bool   // a shell or another program runs it
+	// Login is the program, such as sudo, that runs it without the variable by which the link knows a unit's call, or "".
+	Login string
+	// MayFail is set if systemd ignores the exit status.
+	MayFail bool
 
 	Words     []string // beginning with docker or docker-compose, as the unit names it
 	Command   string   // such as up
-	arguments []string // the words after the command
+	Arguments []string // the words after the command
 
 	project   string // "" unless a flag or a variable names it
 	directory string // the project's
@@ -30,6 +34,8 @@ type Call struct {
 // shell follows a unit's command far enough to find its calls of Docker Compose. It runs nothing, and takes every branch.
 type shell struct {
 	setting   string
+	mayFail   bool
+	login     string // of the command that has started the script
 	script    string
 	depth     int // of scripts
 	directory string
@@ -66,7 +72,21 @@ func (s *shell) calls(text string) (all []Call) {
 // wrappers are the words after which another command follows.
 var wrappers = strings.Fields("sh bash dash zsh env exec export sudo nohup if then else do while until")
 
+// logins are the programs that give their command a new environment.
+var logins = []string{"sudo", "doas", "su"}
+
+// loginIn returns the first of logins among some words, or "".
+func loginIn(words []string) string {
+	for _, word := range words {
+		if name := filepath.Base(word); slices.Contains(logins, name) {
+			return name
+		}
+	}
+	return ""
+}
+
 func (s *shell) run(words []string, isLast bool) []Call {
+	all := words
 	s.commands++
 	isBare := s.commands == 1 && isLast && s.script == ""
 
@@ -89,14 +109,16 @@ func (s *shell) run(words []string, isLast bool) []Call {
 		s.directory = s.resolve(words[len(words)-1])
 		return nil
 	case at < 0:
-		return s.follow(words[0])
+		return s.follow(words[0], loginIn(all[:len(all)-len(words)]))
 	}
 
 	c, isCompose := s.parseCall(words[at:])
 	if !isCompose {
 		return nil
 	}
+
 	c.IsWrapped = !isBare || at > 0
+	c.Login = cmp.Or(s.login, loginIn(all[:len(all)-len(c.Words)]))
 	return []Call{c}
 }
 
@@ -112,7 +134,7 @@ func (s *shell) resolve(path string) string {
 }
 
 // follow returns the calls in a program, if that is a script.
-func (s *shell) follow(program string) []Call {
+func (s *shell) follow(program, login string) []Call {
 	if s.depth >= scriptDepthMax {
 		return nil
 	}
@@ -124,6 +146,7 @@ func (s *shell) follow(program string) []Call {
 	}
 
 	inner := shell{setting: s.setting, script: path, depth: s.depth + 1, directory: s.directory, variables: maps.Clone(s.variables)}
+	inner.login = cmp.Or(s.login, login)
 	return inner.calls(text)
 }
 
@@ -166,7 +189,7 @@ func (s *shell) parseCall(words []string) (c Call, isCompose bool) {
 	}
 
 	return Call{
-		Setting: s.setting, Script: s.script, Words: words, Command: flags.Arg(0), arguments: flags.Args()[1:],
+		Setting: s.setting, MayFail: s.mayFail, Script: s.script, Words: words, Command: flags.Arg(0), Arguments: flags.Args()[1:],
 		project: cmp.Or(project, s.variables["COMPOSE_PROJECT_NAME"]), directory: s.resolve(directory),
 	}, true
 }
@@ -201,6 +224,11 @@ func (c Call) selects(project, directory string) bool {
 	return ownErr == nil && wantedErr == nil && os.SameFile(own, wanted)
 }
 
+// EndsContainers reports whether the command stops or removes the project.
+func (c Call) EndsContainers() bool {
+	return slices.Contains([]string{"down", "stop", "kill", "rm"}, c.Command)
+}
+
 // staysAttached reports whether the call lasts for as long as the containers run.
 func (c Call) staysAttached() bool {
 	switch c.Command {
@@ -214,7 +242,7 @@ func (c Call) staysAttached() bool {
 
 // hasSwitch reports whether one of some flags without a value follows the command.
 func (c Call) hasSwitch(shorthand rune, names ...string) bool {
-	return slices.ContainsFunc(c.arguments, func(word string) bool {
+	return slices.ContainsFunc(c.Arguments, func(word string) bool {
 		if name, isLong := strings.CutPrefix(word, "--"); isLong {
 			return slices.Contains(names, strings.TrimSuffix(name, "=true"))
 		}
@@ -230,12 +258,12 @@ var attachedFlags = map[string]bool{
 
 // Detached returns the words of a call of `up` that returns once the containers run.
 func (c Call) Detached() []string {
-	words := append(slices.Clone(c.Words[:len(c.Words)-len(c.arguments)]), "-d")
-	for i := 0; i < len(c.arguments); i++ {
-		name, _, hasValue := strings.Cut(c.arguments[i], "=")
+	words := append(slices.Clone(c.Words[:len(c.Words)-len(c.Arguments)]), "-d")
+	for i := 0; i < len(c.Arguments); i++ {
+		name, _, hasValue := strings.Cut(c.Arguments[i], "=")
 		takesValue, isExcluded := attachedFlags[name]
 		if !isExcluded {
-			words = append(words, c.arguments[i])
+			words = append(words, c.Arguments[i])
 		} else if takesValue && !hasValue {
 			i++
 		}

@@ -90,6 +90,7 @@ func (p properties) unit() Unit {
 		for _, value := range p[setting] {
 			if match := commandLine.FindStringSubmatch(value); match != nil {
 				s := shell{setting: setting, directory: u.Directory, variables: maps.Clone(variables)}
+				s.mayFail = strings.Contains(value, " ; ignore_errors=yes ; ")
 				u.Calls = append(u.Calls, s.calls(match[1])...)
 			}
 		}

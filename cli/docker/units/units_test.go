@@ -83,6 +83,9 @@ func TestUnitsThatRunComposeInAProject(t *testing.T) {
 			"up, not docker compose -f TOP/shop/a.yaml up -d"},
 		{running + "ExecStart=/bin/bash -lc cd TOP/shop && docker compose pull 2>&1; docker compose up >/dev/null", "pull up, wrapped, not docker compose up -d"},
 		{here + running + "ExecStart=/usr/bin/flock /run/lock/shop docker compose up", "up, wrapped, not docker compose up -d"},
+		{here + "ExecStart=/usr/bin/sudo -u anna docker compose up -d | ExecStop=su anna -c docker compose down", "up(sudo) down(su)"},
+		{"ExecStart=sudo TOP/shop/start.sh", "up(sudo)"},
+		{here + "ExecStart=docker compose exec db su -c dump", "exec"},
 		{running + "ExecStart=/bin/sh TOP/shop/start.sh", "up, wrapped, not docker compose up -d"},
 		{here + running + "ExecStartPre=docker compose up -d | ExecStart=docker compose logs -f", "up logs, not docker compose logs -d -f"},
 	} {
@@ -100,7 +103,7 @@ func TestUnitsThatRunComposeInAProject(t *testing.T) {
 func describe(u Unit) string {
 	var commands []string
 	for _, c := range u.Calls {
-		commands = append(commands, c.Command)
+		commands = append(commands, strings.TrimSuffix(c.Command+"("+c.Login+")", "()"))
 	}
 
 	text := strings.Join(commands, " ")
