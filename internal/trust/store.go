@@ -711,6 +711,15 @@ func (l *Store) remember(s *Statement) {
 		earlier = append([]Digest{s.Rollback}, earlier...)
 	}
 
+	// An edit takes the place of the one before it, or a day of edits would push out all releases.
+	spec, _ := workload.Decode(s.Value) // nil matches no spec
+	for _, head := range l.Heads[s.Subject] {
+		if old, err := workload.Decode(head.Value); err == nil && old.HasEdit() && workload.DiffersOnlyInEdit(old, spec) {
+			replaced := Digest(sha256.Sum256(head.Value))
+			earlier = slices.DeleteFunc(slices.Clone(earlier), func(d Digest) bool { return d == replaced })
+		}
+	}
+
 	history := []Digest{sha256.Sum256(s.Value)}
 	for _, digest := range earlier {
 		if len(history) < historyMax && !digest.IsZero() && !slices.Contains(history, digest) {
