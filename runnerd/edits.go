@@ -104,7 +104,9 @@ func (i *instance) takeFiles(edited *instance) error {
 // updateFiles begins to bring a running container's files up to date, unless they are.
 func (s *Supervisor) updateFiles(i *instance) {
 	isRunning := i.phase == phaseRunning && i.spec.Runtime == workload.RuntimeOCI
-	if !isRunning || i.supplied == nil || len(i.supplied.Files) == 0 || !i.files.takesEdits || i.files.isUpdating {
+	hasFiles := i.supplied != nil && len(i.supplied.Files) > 0
+	isReady := isRunning && i.files.takesEdits && !i.files.isUpdating
+	if !hasFiles || !isReady {
 		return
 	}
 

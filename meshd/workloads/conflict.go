@@ -131,7 +131,8 @@ func (o *Orchestrator) sweepOrphans() {
 				continue
 			}
 			isSpec := strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutSuperseded
-			if isResult || isSpec || field == schema.RolloutMoves || field == schema.RolloutAttended {
+			isRequest := field == schema.RolloutMoves || field == schema.RolloutAttended
+			if isResult || isSpec || isRequest {
 				orphans = append(orphans, schema.RolloutKey(name, field))
 			}
 		}

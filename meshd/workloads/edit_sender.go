@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"time"
@@ -75,12 +76,13 @@ func (e *edits) obstacle(view *workloadView) string {
 
 	// A restart is no update. If it has failed, the files may be the cause, and an edit makes the cells try it again.
 	isNew := !e.views.hasBeenGood(view, view.wanted)
+	isUpdating := isNew && view.wanted.Replicas > 0 && e.rollouts.onTrial(view)
 	switch {
 	case isNew && view.held:
 		return "its last update has been rolled back"
-	case isNew && view.wanted.Replicas > 0 && e.rollouts.onTrial(view) && view.rolloutFailure != nil:
+	case isUpdating && view.rolloutFailure != nil:
 		return "its last update has failed"
-	case isNew && view.wanted.Replicas > 0 && e.rollouts.onTrial(view):
+	case isUpdating:
 		return "it is being updated"
 	}
 
@@ -119,6 +121,8 @@ func (r *reporter) unsentAlarms(view *workloadView, add func(api.Alarm)) {
 
 	line := func(text string) string { return string(schema.Printable(text, editTextMax)) }
 	for _, p := range view.editNote.problems {
-		add(api.AlarmEditUnsent.Warning(line(p.Text), line(p.Hint)).ForWorkload(view.key).ForItem(line(p.Source)))
+		text := cmp.Or(line(p.Text), fmt.Sprintf("%s keeps its old copy of a file that has changed on this host", view.name))
+		hint := cmp.Or(line(p.Hint), "To deploy the files as they are, run `colloid up -d` in the project's directory.")
+		add(api.AlarmEditUnsent.Warning(text, hint).ForWorkload(view.key).ForItem(line(p.Source)))
 	}
 }

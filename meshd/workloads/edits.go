@@ -31,9 +31,14 @@ const (
 	supersededFor = time.Minute
 )
 
+// isInEffect reports whether the instances of a revision follow the workload's spec. In a conflict, each keeps its files.
+func (v *workloadView) isInEffect(digest uint64) bool {
+	return v.spec != nil && !v.frozen && digest == v.digest
+}
+
 // takesFiles reports whether a local instance has to get the files of the spec in effect.
 func (v *workloadView) takesFiles(l *localInstance) bool {
-	if v.spec == nil || v.frozen || !l.exists() || l.digest != v.digest {
+	if !v.isInEffect(l.digest) || !l.exists() {
 		return false
 	}
 
@@ -59,7 +64,7 @@ func (sv *supervisor) hasEditFor(view *workloadView, l *localInstance) bool {
 // lacksEdit reports whether an instance of the revision in effect runs, or will run again, with other files than that spec has.
 func (v *workloadView) lacksEdit(record *schema.EndpointInstance) bool {
 	isEnding := record.State == schema.EndpointStopping || record.State == schema.EndpointExited
-	if v.spec == nil || v.frozen || record.Digest != v.digest || !record.Exists() || isEnding {
+	if !v.isInEffect(record.Digest) || !record.Exists() || isEnding {
 		return false
 	}
 	return record.Edit != v.spec.EditID()
@@ -209,7 +214,8 @@ func (a *agreement) update(host controller.Host) {
 	agreed := now
 	for m := range host.Members() {
 		if m.ID != self.ID && m.State != schema.Gone {
-			isWhole = isWhole && m.InService && !m.Suspected && !m.Restarting
+			answers := m.InService && !m.Suspected && !m.Restarting
+			isWhole = isWhole && answers
 			agreed = min(agreed, m.Answered.Add(-agreementMargin))
 		}
 	}

@@ -116,7 +116,7 @@ func parseEdit(list []string, contents []byte) (files []File, err error) {
 		size, sizeErr := strconv.ParseUint(fields[2], 10, 31)
 		kind := mode &^ 0o777
 		isKnown := kind == 0 || kind == unix.S_IFDIR || kind == unix.S_IFLNK
-		if modeErr != nil || sizeErr != nil || !isKnown || int(size) > len(contents) {
+		if errors.Join(modeErr, sizeErr) != nil || !isKnown || int(size) > len(contents) {
 			return nil, errEdit
 		}
 		if err := checkTarget(fields[0]); err != nil {

@@ -232,7 +232,8 @@ func (s *fileStore) prune(name string, isKept map[string]bool) error {
 func (s *fileStore) isCurrent(c *Config, f placedFile) bool {
 	stat, exists := s.stat(f.name)
 	owner, err := s.ownerOf(c, f.File)
-	if !exists || err != nil || stat.Uid != owner.UID || stat.Gid != owner.GID {
+	hasOwner := err == nil && stat.Uid == owner.UID && stat.Gid == owner.GID
+	if !exists || !hasOwner {
 		return false
 	}
 

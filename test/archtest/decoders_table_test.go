@@ -80,6 +80,7 @@ var unfuzzed = map[string]string{
 	"meshd/volumes/synchronous Driver.Receive": "passes its input to encoding/json",
 	"meshd/cell/labels Controller.command":     "passes its input to encoding/json",
 
+	"meshd/workloads edits.noteCommand":       "passes its input to encoding/json",
 	"meshd/volumes/backups Controller.hostOf": "passes its input to encoding/json",
 	"meshd/volumes/backups Controller.sync":   "passes its input to encoding/json",
 	"cli/restore restoreRun.definitionsOf":    "passes its input to encoding/json",
