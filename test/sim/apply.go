@@ -54,7 +54,7 @@ func (w *World) Apply(f Fault) {
 
 	w.Tracef("* %s", f)
 	switch f.Verb {
-	case Write, Delete, Resolve, Drain, Uncordon, Backup: // operator commands are not disturbances
+	case Write, Delete, Resolve, Edit, Revert, Scale, Drain, Uncordon, Backup: // operator commands are not disturbances
 	default:
 		w.noteChange()
 		w.faultsEnd = max(w.faultsEnd, w.now)
@@ -69,7 +69,7 @@ func (w *World) Apply(f Fault) {
 		w.applyNetwork(f, n, other)
 	case Crash, Kill, Wipe, Restore, Clone, Pause, Starve:
 		w.applyDown(f, n, other)
-	case Write, Delete, Resolve, Forget, Leave, Join, Drain, Uncordon:
+	case Write, Delete, Resolve, Edit, Revert, Scale, Forget, Leave, Join, Drain, Uncordon:
 		w.applyOperator(f, n, other)
 	case Rebind:
 		w.disturb(n)
@@ -256,6 +256,8 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 	switch f.Verb {
 	case Write:
 		n.specify(&f, func(value []byte) { n.deploy(f.Key, value) })
+	case Edit, Revert, Scale:
+		n.applyEdit(f)
 	case Drain:
 		w.drained[other.Index] = struct{}{}
 		n.drain(other, true, f.Abandon, nil)

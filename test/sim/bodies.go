@@ -14,7 +14,10 @@ func (d bodyDisk) Save(id blobs.ID, sealed []byte, done func(error)) {
 	})
 }
 
-func (d bodyDisk) Remove(id blobs.ID) { delete(d.bodies, id) }
+func (d bodyDisk) Remove(id blobs.ID) {
+	d.node.checkRemoval(id)
+	delete(d.bodies, id)
+}
 
 // Bodies returns the number of workload bodies on the node's disk.
 func (n *Node) Bodies() int { return len(n.disk.bodies) }

@@ -17,7 +17,7 @@ func checkCapacity() *Checker { return &Checker{Name: "CAPACITY", Action: (*Worl
 // frozen reports whether the key is in conflict on n.
 func frozen(n *Node, key string) bool {
 	register, found := n.desired().Get([]byte(key))
-	return found && register.Conflicted()
+	return found && inConflict(register)
 }
 
 // overcommits checks a start against the host's running instances.

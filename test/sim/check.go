@@ -131,7 +131,9 @@ func (w *World) written(n *Node, raw []byte) {
 
 		raw = rest
 		w.examined("storage")
-		if schema.CategoryOf(record.Name) == schema.Operator || statementIn(&record) != nil {
+		_, value, isWorkload := workloadIn(&record)
+		isEdit := isWorkload && decoded(value).Yields() // it excuses no stop
+		if !isEdit && (schema.CategoryOf(record.Name) == schema.Operator || statementIn(&record) != nil) {
 			w.noteChange()
 		}
 

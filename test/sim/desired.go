@@ -38,11 +38,15 @@ func (n *Node) wanted() (list []wanted) {
 		}
 
 		one := wanted{key: string(r.Name()), hash: r.KeyHash()}
-		value, single := r.Live()
+		value, dots, single := prevailing(r)
+		if single && len(value) == 0 {
+			return true // a deletion has won against an edit
+		}
+
 		spec := n.world.sharedSpec(value)
 		one.frozen = !single || spec == nil
 		if !one.frozen {
-			one.spec, one.applied, one.dots = spec, spec, r.DotDigest()
+			one.spec, one.applied, one.dots = spec, spec, dots
 			one.readRollout(n)
 		}
 

@@ -40,6 +40,9 @@ const (
 	Write         Verb = "write"     // write 1 spread.a replicas=3 image=/bin/b ports=80:80: an operator at 1, see Shape
 	Delete        Verb = "delete"    // delete 1 spread.a
 	Resolve       Verb = "resolve"   // resolve 1 spread.a replicas=3 image=/bin/b
+	Edit          Verb = "edit"      // edit 1 spread.a: the sender at 1 changes its file, see Shape.Files
+	Revert        Verb = "revert"    // revert 1 spread.a: an operator at 1 undoes its edits
+	Scale         Verb = "scale"     // scale 1 spread.a: an operator at 1 changes only its number of replicas
 	Drain         Verb = "drain"     // drain 1>2: an operator at 1 drains 2; abandon=true abandons volumes
 	Uncordon      Verb = "uncordon"  // uncordon 1>2: cancels the drain
 )
@@ -74,8 +77,9 @@ var verbForms = map[Verb]verbForm{
 	Upgrade: {node: true, end: true}, Leave: {node: true, end: true}, Forget: {node: true, other: true}, Spoof: {node: true, end: true},
 	Write: {node: true, key: true, value: true}, Delete: {node: true, key: true},
 	Resolve: {node: true, key: true, value: true},
-	Equip:   {node: true},
-	Drain:   {node: true, other: true}, Uncordon: {node: true, other: true},
+	Edit:    {node: true, key: true}, Revert: {node: true, key: true}, Scale: {node: true, key: true},
+	Equip: {node: true},
+	Drain: {node: true, other: true}, Uncordon: {node: true, other: true},
 }
 
 // Verbs lists all verbs in alphabetical order.

@@ -70,6 +70,9 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	if g.has(Cut) {
 		s.addLaggingFollowers()
 	}
+	if g.has(Edit) {
+		s.addEdits(verbs)
+	}
 
 	return s
 }
@@ -242,7 +245,7 @@ func (s *Scenario) keepReachable(public int) {
 }
 
 // needs lists the prerequisite verbs of each verb that has no effect by itself.
-var needs = map[Verb][]Verb{Restore: {Backup}, Uncordon: {Drain}}
+var needs = map[Verb][]Verb{Restore: {Backup}, Uncordon: {Drain}, Revert: {Edit}, Scale: {Edit}}
 
 // ParseVerbs reads the argument of -faults: "all", "none", or names separated by commas.
 func ParseVerbs(text string) ([]Verb, error) {

@@ -43,6 +43,7 @@ type host struct {
 	// Failed, if set, is called when an instance exits with an error or cannot be launched.
 	Failed func(key string, digest uint64)
 	preparing
+	editConduct
 	published  clusternetwork.Publication
 	connection int // counts connections between meshd and runnerd
 
@@ -67,6 +68,9 @@ type instance struct {
 	failures uint16 // exits that count towards the restart limit
 	oomKills uint32
 	handed   bool // runnerd has the environment that the specification names
+
+	edit         uint64 // see runstate.Actual
+	takesNoEdits bool   // likewise
 
 	node *Node
 	conduct
@@ -123,6 +127,7 @@ func (h *host) greet() {
 
 func (h *host) hello() workloads.HelperHello {
 	hello := workloads.HelperHello{Software: "sim", Flags: h.Flags | h.portFlags(), Capacity: h.node.machine.capacity()}
+	hello.RefusesEdits = h.RefusesEdits
 	if h.node.hasFullDisk {
 		hello.Flags |= schema.FlagDiskFull
 		hello.Alarms = []api.Alarm{api.AlarmDiskFull.Critical("runnerd: the disk is nearly out of space", "Free some space.")}
@@ -150,7 +155,7 @@ func (h *host) actual(i *instance) runstate.Actual {
 
 	return runstate.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
 		Reason: reason, AwaitsWithdrawal: i.awaitsWithdrawal,
-		Address: h.node.bpfd.address(i), OOMKills: i.oomKills,
+		Address: h.node.bpfd.address(i), OOMKills: i.oomKills, Edit: i.edit, EditError: h.EditError, TakesNoEdits: i.takesNoEdits,
 		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
 }
 
@@ -202,6 +207,7 @@ func (h *host) start(action runstate.Action) {
 		if i.state == runstate.Starting {
 			i.routePorts = action.RoutePorts
 		}
+		h.edit(i, action)
 		h.hand(i, action.Environment)
 		hasGivenUp := i.state == runstate.Exited && i.runs.GivesUp(i.exitCode)
 		if action.ResetBackoff && !i.runs.Job {
@@ -230,6 +236,7 @@ func (h *host) start(action runstate.Action) {
 	h.nextPID++
 	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: runstate.Starting,
 		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil, routePorts: action.RoutePorts}
+	i.edit = spec.EditID()
 	if reason := h.refusal(spec); reason != "" {
 		h.deny(i, reason)
 		return

@@ -132,7 +132,7 @@ func (n *Node) specify(f *Fault, done func(value []byte)) {
 		}
 		done(value)
 	}
-	if f.Shape.Secret == 0 {
+	if f.Shape.Secret == 0 && !f.Shape.Files {
 		finish()
 		return
 	}

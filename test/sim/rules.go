@@ -27,7 +27,7 @@ func Checkers() []*Checker {
 		checkVersions(), checkMovement(), checkTransitions(), checkQueue(), checkProgress(), checkRouting(),
 		checkServing(), checkProbation(), checkAttempts(), checkOrder(), checkEnvironments(), checkPrefetch(),
 		checkSuspicions(), checkSpreading(), checkCapacity(), checkDrains(), checkCollection(), checkLogged(),
-		checkReleases(), checkVolumes(), checkTogether(), checkCauses(), checkStops(),
+		checkReleases(), checkVolumes(), checkTogether(), checkCauses(), checkStops(), checkEdits(),
 	}
 }
 
@@ -57,7 +57,7 @@ func checkConflictFreezes() *Checker {
 	// the revision is stored. From then on the previous revision must not come back, so a conflict cannot call it off.
 	decided := func(_ *World, n *Node, key string, _ schema.EndpointState, step decide.Step) error {
 		register, found := n.desired().Get([]byte(key))
-		if startsInPlace(step) && found && !register.Conflicted() {
+		if startsInPlace(step) && found && !inConflict(register) {
 			started[step.Record.Digest] = true
 		}
 		return nil
@@ -71,7 +71,7 @@ func checkConflictFreezes() *Checker {
 		register, found := n.desired().Get([]byte(action.Key))
 		allowed, slot := started[action.ID.Digest], slotName{action.Key, action.ID.Slot}
 		exclusive := strings.HasPrefix(action.Key, schema.PrefixStateful) || strings.HasPrefix(action.Key, schema.PrefixJob)
-		if action.Kind == runstate.Stop && found && register.Conflicted() {
+		if action.Kind == runstate.Stop && found && inConflict(register) {
 			i := n.host.instances[action.ID]
 			forcedLeave := n.forced && n.cell.Phase() == cell.Leaving
 			allowed = i == nil || w.exempt(forcedLeave, "SAFE-1, a leave is forced")
@@ -82,7 +82,7 @@ func checkConflictFreezes() *Checker {
 			started[action.ID.Digest], holders[slot] = true, append(holders[slot], n.ID())
 		}
 
-		if found && register.Conflicted() && !allowed {
+		if found && inConflict(register) && !allowed {
 			return fmt.Errorf("n%d: %v of %s, which is in CONFLICT", n.Index, action.Kind, action.Key)
 		}
 

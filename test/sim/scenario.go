@@ -300,13 +300,19 @@ func (n *Node) conflicts() (keys []string) {
 }
 
 // needsChoice reports whether the concurrent values of a key are at least two different edits. The hold of a restore is no
-// edit once another value shows that the restore has ended. It does not use meshd's rule, so that SAFE-2 can judge that.
+// edit once another value shows that the restore has ended. Edits of files count as their specs, unless they yield. It does not
+// use meshd's rule, so that SAFE-2 can judge that.
 func needsChoice(values [][]byte) bool {
 	edits := map[string]*workload.Spec{}
 	var lastEnded uint64
 	for _, value := range values {
 		spec := decoded(value)
-		edits[string(value)] = spec
+		if spec.Edit != (workload.Edit{}) {
+			value, _ = workload.Encode(spec.Unedited())
+		}
+		if edits[string(value)] == nil || !spec.Yields() {
+			edits[string(value)] = spec
+		}
 		if !spec.IsBeingRestored() {
 			lastEnded = max(lastEnded, spec.RestoreID)
 		}
@@ -315,6 +321,12 @@ func needsChoice(values [][]byte) bool {
 	maps.DeleteFunc(edits, func(_ string, spec *workload.Spec) bool {
 		return spec.IsBeingRestored() && spec.RestoreID <= lastEnded
 	})
+
+	others := maps.Clone(edits)
+	maps.DeleteFunc(others, func(_ string, spec *workload.Spec) bool { return spec.Yields() })
+	if len(others) > 0 {
+		edits = others
+	}
 	return len(edits) > 1
 }
 

@@ -37,6 +37,7 @@ type Shape struct {
 	Route             uint16 // port to which an ingress route and a VIP lead
 	Variable          int    // one plain variable with this value
 	Secret            int    // size of the sealed environment in units of secretSize; also varies its content
+	Files             bool   // the sealed environment has a file, which Edit changes
 }
 
 // routeAddress is the VIP of all workloads with Shape.Route.
@@ -109,9 +110,13 @@ func (f *Fault) spec() *workload.Spec {
 // environment returns the secret environment that the shape describes.
 func (s *Shape) environment() *workload.Environment {
 	part := fmt.Sprintf("%d.", s.Secret)
-	return &workload.Environment{Variables: []workload.Variable{
+	e := &workload.Environment{Variables: []workload.Variable{
 		{Name: "TOKEN", Value: strings.Repeat(part, s.Secret*secretSize/len(part)+1)},
 	}}
+	if s.Files {
+		e.Files = []workload.File{{Path: editedPath, Mode: workload.FileModeDefault}}
+	}
+	return e
 }
 
 // String renders the shape as the options of a write.
@@ -164,7 +169,7 @@ func (s *Shape) String() string {
 		set  bool
 	}{
 		{"pile", s.Pile}, {"volume", s.Volume}, {"everywhere", s.Everywhere}, {"pinned", s.Pinned},
-		{"shared", s.Shared}, {"share", s.Share}, {"stopfirst", s.StopFirst},
+		{"shared", s.Shared}, {"share", s.Share}, {"stopfirst", s.StopFirst}, {"files", s.Files},
 	} {
 		if flag.set {
 			b.WriteString(" " + flag.name + "=true")
@@ -234,6 +239,8 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 		s.Share, err = strconv.ParseBool(value)
 	case "stopfirst":
 		s.StopFirst, err = strconv.ParseBool(value)
+	case "files":
+		s.Files, err = strconv.ParseBool(value)
 	case "every":
 		s.Every = uint8(number(0, everyMax))
 	case "everywhere":

@@ -25,7 +25,10 @@ const (
 )
 
 // noteChange records a fault, its end or an operator's command.
-func (w *World) noteChange() { w.changes++ }
+func (w *World) noteChange() {
+	w.changes++
+	w.changedAt = w.now
+}
 
 // resting returns the instances that no past event gives a reason to stop.
 func (w *World) resting() (instances []*instance) {

@@ -76,6 +76,7 @@ type World struct {
 	releasedImages map[string][32]byte // by the ID of the release
 
 	changes    int              // faults, their ends and operator commands so far
+	changedAt  time.Duration    // the last of them
 	lostCells  bool             // a machine has lost its state, or has left
 	forgot     bool             // an operator has run forget
 	rebalanced bool             // an operator has run rebalance
