@@ -17,6 +17,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/runstate"
 )
 
@@ -522,6 +523,29 @@ func TestStopsCheckerFires(t *testing.T) {
 	})
 	if rule != "STOPS" {
 		t.Fatalf("rule %q objected", rule)
+	}
+}
+
+func TestEditCheckerFires(t *testing.T) {
+	t.Parallel()
+	faults := []Fault{
+		{At: 15 * time.Second, Verb: Write, Key: "spread.web", Replicas: 2, Image: "registry.example/web", Shape: Shape{Files: true}},
+		{At: 110 * time.Second, Verb: Edit, Key: "spread.web"},
+	}
+
+	for _, breaking := range []func(n *Node, i *instance){
+		func(_ *Node, i *instance) { i.edit = 0 }, // the container keeps its old files
+		func(n *Node, i *instance) { n.host.Do(runstate.Action{Kind: runstate.Stop, ID: i.id, Key: i.key}) },
+		func(n *Node, i *instance) {
+			bodyDisk{n.disk}.Remove(blobs.ID{Workload: "web", Digest: i.runs.ReleaseEnvironment()})
+		},
+	} {
+		brokenFor(t, []*Checker{checkEdits()}, "EDIT", faults, func(w *World) {
+			w.After(112*time.Second, func() {
+				i := w.started["spread.web"][0]
+				breaking(i.node, i)
+			})
+		})
 	}
 }
 
