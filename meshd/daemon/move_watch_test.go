@@ -1,0 +1,31 @@
+package daemon
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/movejournal"
+)
+
+func TestReleasedMoveWithoutACommandRaisesAnAlarm(t *testing.T) {
+	path := filepath.Join(t.TempDir(), movejournal.Name)
+	const journal = `{"shop": {"directory": "/srv/shop", "released": true}, "blog": {"directory": "/srv/blog"}}`
+	if err := os.WriteFile(path, []byte(journal), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	if alarm := moveAlarm(path, time.Now()); alarm.Text != "" {
+		t.Errorf("a move on which a command works has the alarm %q", alarm.Text)
+	}
+
+	later := time.Now().Add(2 * moveUnattendedAfter)
+	if alarm := moveAlarm(path, later); !strings.Contains(alarm.Text, "the move of shop from") || !strings.Contains(alarm.Hint, "/srv/shop") {
+		t.Errorf("got %+v", alarm)
+	}
+	if alarm := moveAlarm(path+".missing", later); alarm.Text != "" {
+		t.Errorf("a host without a journal has the alarm %q", alarm.Text)
+	}
+}
