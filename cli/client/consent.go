@@ -51,17 +51,23 @@ func (a *App) ProjectFiles(directory string, consent Consent) *filetree.Project 
 	p.Consent = func(path string) error {
 		err := a.obtainConsent(p.Root, path, consent)
 		if err == nil {
-			a.allowed.Store(path, true)
+			a.allowed.Store(allowedPath{p.Root, path}, true)
 		}
 		return err
 	}
 	return p
 }
 
-// AllowedPaths returns the paths outside a project that this run has had consent to use, sorted.
-func (a *App) AllowedPaths() (all []string) {
-	for path := range a.allowed.Range {
-		all = append(all, fmt.Sprint(path))
+// allowedPath is a path outside the project at root.
+type allowedPath struct{ root, path string }
+
+// AllowedPaths returns the paths outside the project in a directory that this run has had consent to use for it, sorted.
+func (a *App) AllowedPaths(directory string) (all []string) {
+	root := filetree.RootOf(directory, a.home())
+	for key := range a.allowed.Range {
+		if allowed := key.(allowedPath); allowed.root == root {
+			all = append(all, allowed.path)
+		}
 	}
 
 	slices.Sort(all)

@@ -47,6 +47,7 @@ func (s *service) suggestRoutes() {
 	if slices.ContainsFunc(routes, func(r route) bool { return r.hasOptions }) {
 		text += "; that leaves out the proxy's other settings, such as PASSWORDS AND REDIRECTS: see the options of ingress"
 	}
+	s.project.Unrouted = append(s.project.Unrouted, s.Name)
 	s.warn(routes[0].key, "%s", text)
 }
 

@@ -116,6 +116,7 @@ func (s *service) traefik() {
 	case s.native()["ingress"] != nil:
 		s.warn("labels", "the service's ingress lines take the place of its labels for Traefik, whose middlewares do not run")
 	case s.project.entryPoints == nil:
+		s.project.Unrouted = append(s.project.Unrouted, s.Name)
 		s.warn("labels", "no proxy reads this, so the service has no URL; to convert Traefik's labels, %s", nameEntryPoints)
 	case labels["enable"] == "":
 		s.fail("labels", "add traefik.enable=true or traefik.enable=false, because the labels do not show whether Traefik serves this service")

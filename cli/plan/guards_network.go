@@ -329,7 +329,8 @@ func namesOf(key string, spec *workload.Spec) (names []networkName) {
 func noteSharedNames(j *judge, st *Step) (messages []string) {
 	project, own := st.Spec.ProjectName(st.Key), namesOf(st.Key, st.Spec)
 	for key, other := range j.after {
-		if other.Project == "" || other.Project == project {
+		isNotedThere := other.Project < project && FindStep(j.Steps, nameOf(key)) != nil
+		if other.Project == "" || other.Project == project || isNotedThere {
 			continue
 		}
 

@@ -41,6 +41,7 @@ type fileFlags struct {
 	noDependencies bool             // select only the named services
 	scale          map[string]int   // overrides the number of containers, by service
 	quiet          bool             // do not name the files that were found
+	subject        string           // begins each warning of a project that the command does not name
 	verbose        bool             // repeat the warnings that the operator has seen
 	// awaitImport keeps workloads from starting on new volumes, until those have been imported.
 	awaitImport bool

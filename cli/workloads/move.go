@@ -97,6 +97,7 @@ func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedPr
 // prepareMember returns the request for a project that moves together with the command's own, as if `up` had no flags.
 func (f *upFlags) prepareMember(a *client.App, project *compose.Project) (move.Request, error) {
 	plain := upFlags{files: fileFlags{files: project.Files, opened: project, allowed: f.files.allowed, verbose: f.files.verbose}}
+	plain.files.subject = project.Spelling + ": "
 	project.MakeLive(project.EmptyDirectories())
 	all, placed, err := prepareProject(a, plain.files, project)
 	if err != nil {

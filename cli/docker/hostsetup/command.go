@@ -148,7 +148,7 @@ func CheckRoot(ctx context.Context, a *client.App) error {
 // Add puts a project on this host's list, in place of any other with its name.
 func Add(ctx context.Context, a *client.App, p movedlist.Project) error {
 	p.Format = movedlist.Current
-	for _, path := range a.AllowedPaths() {
+	for _, path := range a.AllowedPaths(p.Directory) {
 		p.Allowed = with(p.Allowed, path)
 	}
 

@@ -49,6 +49,8 @@ type search struct {
 	found []neighbour
 	// wasActive has the IDs of the containers that an interrupted attempt has stopped.
 	wasActive map[string]bool
+	// isHeld has the names of that attempt's projects, which cannot stay behind.
+	isHeld map[string]bool
 }
 
 func (s *search) add(n neighbour) {
@@ -106,6 +108,7 @@ func (s *search) followJournal(m *Move) {
 	}
 
 	for _, entry := range m.set.journals.setOf(m.journal) {
+		s.isHeld[entry.Project] = true
 		s.add(neighbour{party: party{entry.Project, true}, tie: "the unfinished move of " + m.Project.Spelling + " includes " + entry.Project})
 		for _, stopped := range slices.Concat(entry.Containers, entry.Neighbours) {
 			s.wasActive[stopped.ID] = stopped.Ran || stopped.Restart.Restarts()
@@ -124,7 +127,7 @@ func (s *search) followJournal(m *Move) {
 func (set *Set) gather(ctx context.Context, s *client.Session) error {
 	first := set.first()
 	inventory := first.survey.docker
-	search := &search{all: inventory.Containers, wasActive: map[string]bool{}}
+	search := &search{all: inventory.Containers, wasActive: map[string]bool{}, isHeld: map[string]bool{}}
 	search.add(neighbour{party: party{first.Project.Spelling, true}})
 	follow := func(m *Move) {
 		search.followJournal(m)
@@ -142,7 +145,7 @@ func (set *Set) gather(ctx context.Context, s *client.Session) error {
 			continue
 		}
 
-		if entry := set.journals.entries[n.name]; n.isProject && entry != nil && first.journal != nil && entry.ID == first.journal.ID {
+		if n.isProject && search.isHeld[n.name] {
 			cause := cmp.Or(err, errors.New("--accept "+string(accept.StopOf(n.name))+" would leave it behind"))
 			return set.refusal(refusalsOf(n.tie + ", which cannot move now" + detailsOf(cause)))
 		}
@@ -238,6 +241,19 @@ func (set *Set) refuseNeighbours() (refusals []accept.Refusal) {
 		}
 	}
 	return refusals
+}
+
+// checkUnrouted refuses to stop a proxy if nothing would serve its sites afterwards.
+func (m *Move) checkUnrouted(context.Context, *client.Session, *proposal) (refusals []accept.Refusal, _ error) {
+	if len(m.set.neighbours) == 0 {
+		return nil, nil
+	}
+
+	for _, service := range m.Project.Unrouted {
+		refusals = append(refusals, accept.Refusal{Message: service + " would have no URL, because the proxy that reads its settings stays under Docker\n" +
+			"  Add the lines that the warning about that service prints. If the service needs no URL, remove those settings from the file."})
+	}
+	return refusals, nil
 }
 
 // leftBehind returns the Compose projects that stop with the set, and stay under Docker.

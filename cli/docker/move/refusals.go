@@ -42,6 +42,7 @@ var checks = []planCheck{
 	(*Move).checkDirectories,
 	(*Move).checkEdge,
 	(*Move).checkUnits,
+	(*Move).checkUnrouted,
 	(*Move).checkReach,
 	(*Move).checkFirewall, // after checkReach
 }

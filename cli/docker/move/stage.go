@@ -38,9 +38,12 @@ func stageOf(p, set projectState, j *journal, isListed bool) stage {
 	// The journal precedes the first hold.
 	hasOnlyBegun := len(p.specs) == 0 && j != nil && !j.Released
 
+	// Deleting the workloads ends neither the move nor the use of Colloid's volumes. `moved rm` does that.
+	wasDeleted := isListed && j.isReleased() && !p.isHeld()
+
 	// A project is listed shortly before its release, so the list counts last.
 	switch {
-	case p.isReleased(j) || (p.isHeld() && set.isReleased(j)):
+	case wasDeleted || p.isReleased(j) || (p.isHeld() && set.isReleased(j)):
 		return stageReleased
 	case p.isHeld() || hasOnlyBegun:
 		return stageHeld
