@@ -109,8 +109,8 @@ func attachNamed(ctx context.Context, s *client.Session, project *compose.Projec
 		}
 
 		// The Compose file may name any path, and only the comparison shows that such a path belongs to the project.
-		own := o
-		own.Force = o.Force && (len(names) > 0 || c.isInProject() || c.IsReadOnly())
+		belongs := len(names) > 0 || c.isInProject() || c.IsReadOnly()
+		own := AttachOptions{Force: o.Force && belongs}
 		c.FollowsLinks = o.FollowsLinks
 		if err := Attach(ctx, s, project, c, own); err != nil {
 			failures = append(failures, err.Error())

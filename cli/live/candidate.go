@@ -153,9 +153,13 @@ func (f finder) find(key, volume string, fills []workload.Fill) (c Candidate, ex
 
 // checkVolume returns an error if mountd could not show a workload's volume in a directory.
 func (f finder) checkVolume(spec *workload.Spec, fill workload.Fill, path string) error {
-	info, err := os.Stat(path)
+	isFile := fill.IsFile
+	if info, err := os.Stat(path); err == nil {
+		isFile = !info.IsDir()
+	}
+
 	switch {
-	case (err != nil && fill.IsFile) || (err == nil && !info.IsDir()):
+	case isFile:
 		return errors.New("it is a single file\n  Move the file into a directory of its own, and mount that directory.")
 	case !spec.IsSync():
 		return errors.New("its volume is not synchronous\n  Give its services `x-colloid: {replication: sync}` before their first deploy.")
@@ -342,6 +346,7 @@ func Possible(a *client.App, all []Candidate) []Candidate {
 
 	table, _ := hostaccess.LocalMounts() // root reports a table that cannot be read
 	return slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool {
-		return c.Obstacle != nil || checkMounts(table, c.Path) != nil || list.Overlapping(c.Path) != nil || list.WithVolume(c.Volume) != nil
+		isTaken := list.Overlapping(c.Path) != nil || list.WithVolume(c.Volume) != nil
+		return c.Obstacle != nil || isTaken || checkMounts(table, c.Path) != nil
 	})
 }

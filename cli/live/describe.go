@@ -128,7 +128,8 @@ func RaiseStale(s *client.Session, status *api.Status) {
 		}
 
 		for _, source := range project.Sources {
-			if !source.IsStale || len(keys) == 0 || list.At(source.Path) != nil || isMissing(source.Path) {
+			hasOldFiles := source.IsStale && list.At(source.Path) == nil && !isMissing(source.Path)
+			if !hasOldFiles || len(keys) == 0 {
 				continue
 			}
 

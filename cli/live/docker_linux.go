@@ -39,7 +39,8 @@ func (h *host) checkDocker() error {
 		hasHadProject = hasHadProject || isOwn
 
 		// A stopped container gets the current mount at its next start, and cannot write to a read-only one.
-		if (isOwn && h.IsMoving) || (h.IsReadOnly() && !c.State.Running) {
+		isHarmless := h.IsReadOnly() && !c.State.Running
+		if isHarmless || (isOwn && h.IsMoving) {
 			continue
 		}
 		if err := checkContainer(c, h.Path, h.Force); err != nil {
@@ -47,9 +48,9 @@ func (h *host) checkDocker() error {
 		}
 	}
 
-	isRouted := project != nil && movedlist.PlanLinks(getenv).AreInstalled()
+	isRouted := h.IsMoving || (project != nil && movedlist.PlanLinks(getenv).AreInstalled())
 	switch {
-	case !hasHadProject || isRouted || h.Force || h.IsMoving:
+	case !hasHadProject || isRouted || h.Force:
 		return nil
 	case project == nil:
 		return errors.New("Docker has the project too, and could start a second copy of it on the same files\n" +

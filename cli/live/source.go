@@ -91,6 +91,7 @@ func CheckPlaces(s *client.Session, fills []*plan.Fill) (refusals []accept.Refus
 func misplacement(list livedir.List, fill *plan.Fill, isShown func(path string) bool) string {
 	path, volume := filetree.ResolveNew(fill.Source.Directory), fill.Source.Volume
 	own, other := list.WithVolume(volume), list.Overlapping(path)
+	isNewAbsolutePath := fill.IsNew && fill.Source.IsOnHost // CheckSource has the rule for a local path
 
 	switch {
 	case own != nil && own.Path != path:
@@ -99,7 +100,7 @@ func misplacement(list livedir.List, fill *plan.Fill, isShown func(path string) 
 			volume, own.Path, path, cmdline.Format("colloid volumes detach --no-data %s", own.Path))
 	case own != nil && !isShown(path):
 		return fmt.Sprintf(movedFormat, path)
-	case own == nil && other != nil && fill.IsNew && fill.Source.IsOnHost:
+	case own == nil && other != nil && isNewAbsolutePath:
 		return fmt.Sprintf("%s would not have the files of volume %s, because %s is the live directory of volume %s\n  %s",
 			path, volume, other.Path, other.Volume, sharingAdvice)
 	}

@@ -51,7 +51,8 @@ type directoryChoice struct {
 // watchDirectories has a deployment make the choice once it has a plan, and before its first change.
 func (f *applyFlags) watchDirectories(ctx context.Context, s *client.Session, d *deploy.Deployment, files fileFlags) (*directoryChoice, error) {
 	choice := &directoryChoice{session: s, project: files.opened, flag: f.attach, imports: files.imports}
-	hasOwnData := files.opened != nil && !files.selfContained && !files.copiesProject && !files.awaitImport
+	getsOtherData := files.copiesProject || files.awaitImport
+	hasOwnData := files.opened != nil && !files.selfContained && !getsOtherData
 
 	switch {
 	case f.endsMove:

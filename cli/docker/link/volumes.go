@@ -40,7 +40,9 @@ func isInForeground(arguments []string) bool {
 
 		var flag, value string
 		flag, value, arguments = cutRunFlag(arguments)
-		if strings.Contains(switches, "d") || (flag == "--detach" && value != "false") || (flag == "--restart" && value != "no") {
+		detaches := strings.Contains(switches, "d") || (flag == "--detach" && value != "false")
+		restarts := flag == "--restart" && value != "no"
+		if detaches || restarts {
 			return false
 		}
 	}
