@@ -123,7 +123,7 @@ func TestEveryPathOfAMoveIsCurrent(t *testing.T) {
 	})
 
 	h.step("a first up", func() {
-		h.writeFile("wiki.yaml", `services: {web: {image: "box:1", stop_signal: SIGKILL, command: sleep 100000, volumes: ["./pages:/www"]}}`)
+		h.writeFile("wiki.yaml", `services: {web: {image: "box:1", stop_signal: SIGKILL, command: sleep 100000, volumes: ["./pages:/www"]}}`+"\n")
 		h.in(`for name in wiki blog copy; do mkdir -p /srv/$name/pages; cp ~admin/wiki.yaml /srv/$name/compose.yaml; done
 			docker save box:1 >/root/box.tar; colloid images load /root/box.tar`)
 		h.expectAs("root", 2, "cd /srv/wiki; colloid up -d --yes", "--attach=false", "deletes the data")
@@ -150,7 +150,7 @@ func TestEveryPathOfAMoveIsCurrent(t *testing.T) {
 		h.asRoot("mv /srv/wiki /srv/renamed; sync")
 		h.check(h.Reboot(t.Context()))
 		h.expectCurrent("3")
-		h.asRoot("ls /srv/renamed/pages || journalctl -bu colloid-guard", "Permission denied")
+		h.asRoot("! ls /srv/renamed/pages || journalctl -bu colloid-guard", "Permission denied")
 		h.asRoot("cd /srv/renamed; colloid -p wiki volumes attach; ls pages", "new")
 	})
 
