@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -17,6 +18,7 @@ type record struct {
 	cell wire.CellID
 	slot uint16
 	schema.CellEndpoint
+	received clock.Instant // when it was last read from the store
 	// What the record contributes to its cell's view.
 	footprint placement.Footprint
 	counted   int
@@ -139,6 +141,7 @@ func (o *Orchestrator) viewEndpoint(key string) {
 	}
 
 	r.CellEndpoint, _ = schema.ParseCellEndpoint(value)
+	r.received = o.host.Now()
 	r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Slot != slot })
 	o.cells.account(r)
 	loadedFromDisk := o.host.Now() == o.started

@@ -370,7 +370,7 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 
 			// The result of the desired revision stays true whatever happens to its cell.
 			if !instance.Finished || instance.Digest != view.digest {
-				info.State = cmp.Or(r.doubt(record.cell), info.State)
+				info.State = cmp.Or(r.doubt(record), info.State)
 			}
 			if record.cell == r.self {
 				describeLocal(&info, view, instance)
@@ -430,9 +430,12 @@ func (v *workloadView) hasInstance(on wire.CellID, slot uint16, digest uint64) b
 	return false
 }
 
-// doubt returns the state to show for the instances of a cell whose records may be outdated, or "".
-func (r *reporter) doubt(id wire.CellID) api.InstanceState {
+// doubt returns the state to show for the instances of a record that may be outdated, or "".
+func (r *reporter) doubt(record *record) api.InstanceState {
+	id := record.cell
 	switch c := r.cells.get(id); {
+	case c.Trusted && id != r.self && c.mayBeOutdated(record, r.host.Now()):
+		return api.InstanceUnknown
 	case c.Trusted && (id != r.self || r.runner.known):
 		// The records are current. The local ones are from the previous run until runnerd has connected.
 		return ""
