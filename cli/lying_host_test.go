@@ -101,7 +101,7 @@ var signingCommands = map[string][]string{
 	"cluster apply":      {"$ cluster apply --yes"},
 	"cluster policy add": {"$ cluster policy add runnerd wasm{}"},
 	"cluster policy rm":  {"$ cluster policy rm runnerd exec"},
-	"images login":       {"$ images login new.test --username anna"},
+	"images login":       {"$ images login new.test --username anna --no-verify"},
 	"images logout":      {"$ images logout old.test"},
 	"trust recover":      {"$ trust recover --remove ci --yes"},
 }

@@ -2,6 +2,7 @@ package provision
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -10,6 +11,8 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	registries "colloid.net/cli/images/registry"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
 )
@@ -23,12 +26,13 @@ func registryLogin(a *client.App) *cobra.Command {
 	var c consent
 	var user string
 	var tokenHosts []string
+	var noVerify bool
 
 	command := &cobra.Command{
 		Use:   "login REGISTRY --username NAME",
 		Short: "Store a registry's credentials on every host",
-		Long: `Asks for the password, or reads it from standard input. It does not contact the registry: try the credentials with
-"colloid images pull". Docker Hub is docker.io.
+		Long: `Asks for the password, or reads it from standard input. It tries the login from this machine, and stores none that the
+registry refuses. Docker Hub is docker.io.
 
 This edits /etc/colloid/registries.credentials on every host of the context, or on those of --ssh. The credentials
 stay out of the cluster's state. The cluster file gets a reference to the password, so that new hosts get it too.`,
@@ -61,15 +65,43 @@ stay out of the cluster's state. The cluster file gets a reference to the passwo
 				return exit.Errorf(exit.Usage, "the user name or the password is too long")
 			}
 
+			if !noVerify {
+				login := registries.Login{Registry: registry, User: user, Password: password, TokenHosts: tokenHosts}
+				if err := verifyLogin(command.Context(), a, login); err != nil {
+					return err
+				}
+			}
 			return editRegistry(command.Context(), a, c, registry, entry)
 		},
 	}
 
 	command.Flags().StringVarP(&user, "username", "u", "", "user name at the registry")
 	command.Flags().StringArrayVar(&tokenHosts, "token-host", nil, "other `HOST` that issues the registry's tokens; may be repeated")
+	command.Flags().BoolVar(&noVerify, "no-verify", false, "do not try the login, as for a registry that admits only the hosts")
 	_ = command.MarkFlagRequired("username") // the flag exists
 	c.register(command)
 	return command
+}
+
+// verifyLogin refuses a login with which the hosts could not pull. It passes one that it cannot try, because only the hosts may reach
+// the registry, or trust its certificate.
+func verifyLogin(ctx context.Context, a *client.App, login registries.Login) error {
+	err := new(registries.Client).CheckLogin(ctx, login)
+	other, needsTokenHost := errors.AsType[*registries.TokenHostError](err)
+
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case errors.Is(err, registries.ErrLoginRefused):
+		return exit.Errorf(exit.Failed, "log in to %s: %w; no host was changed\n"+
+			"  Check both. If the registry admits only the hosts, add --no-verify.", login.Registry, err)
+	case needsTokenHost:
+		return exit.Errorf(exit.Failed, "log in to %s: %w; no host was changed\n"+
+			"  To let that host have the password, add `%s`.", login.Registry, other, cmdline.Format("--token-host %s", other.Host))
+	case err != nil:
+		a.Talk("warning: this machine cannot try the login to %s: %v\n  Try it with `colloid images pull IMAGE`.", login.Registry, err)
+	}
+	return nil
 }
 
 func registryLogout(a *client.App) *cobra.Command {

@@ -157,7 +157,7 @@ func (p provisioning) editPolicy() {
 	p.shell("grep 'port_min 25' colloid.cluster")
 	p.shell("colloid cluster policy rm runnerd port_min; ssh host3 '! grep ^port_min /etc/colloid/runnerd.policy'", "- port_min 25")
 
-	const login = " | colloid images login a.example -u anna"
+	const login = " | colloid images login a.example -u anna --no-verify"
 	shown := p.shell(`echo old` + login + `; printf %s 'hunter2 "${x}" #'` + login)
 	if strings.Contains(shown, "hunter2") {
 		p.t.Errorf("the password was shown:\n%s", shown)

@@ -81,7 +81,7 @@ func (p team) setUpWithSecrets() {
 	p.shell("colloid init root@host1", "a host's kernel mounts ext4 images")
 	shown := p.shell(`colloid cluster policy add edged 'dns_provider cloudflare dns_only hunter2' 'dns_zone example.org' 'public_address 192.0.2.1'
 		colloid cluster policy add notifyd 'webhook json http://127.0.0.1:1/hunter2'
-		echo hunter2 | colloid images login a.example -u anna
+		echo hunter2 | colloid images login a.example -u anna --no-verify
 		colloid cells add root@host2 root@host3
 		colloid cells label host1 zone=a
 		colloid cluster policy show edged
@@ -242,7 +242,7 @@ func (p team) stolenHost() {
 	p.on(p.host(1), "cat >/usr/local/bin/colloid <<'END'\n"+lyingRelay+"END\nchmod +x /usr/local/bin/colloid")
 	p.shell(as("bob", "colloid exec blog-web/0 -- busybox echo n3w-secret"), "root@host1 was revoked")
 	p.handOver("bob") // that file still lists the host
-	p.shell(as("bob", "echo n3w-secret | colloid images login b.example -u bob --dry-run >log 2>&1; ! grep 'host1: checking' log"))
+	p.shell(as("bob", "echo n3w-secret | colloid images login b.example -u bob --no-verify --dry-run >log 2>&1; ! grep 'host1: checking' log"))
 	p.on(p.host(1), "test -s /root/loot; ! grep -rE 'n3w-secret|blog-web' /root/loot /etc/colloid")
 	p.expect(1, as("bob", "colloid cells add root@host1"), "revoked")
 
@@ -429,7 +429,7 @@ func TestAddingAndRemovingAHostSayWhatTheyExpose(t *testing.T) {
 	p.writeProject("home", "home", `    ports: ["1880:80"]`)
 	p.shell(`colloid init root@host1
 		colloid cluster policy add notifyd 'webhook json http://127.0.0.1:1/hunter2'
-		echo hunter2 | colloid images login a.example -u anna
+		echo hunter2 | colloid images login a.example -u anna --no-verify
 		colloid up -f home/compose.yaml --build --wait`)
 
 	const search = "ssh root@host2 grep -rlI hunter2 /etc/colloid /var/lib/colloid"
