@@ -1,7 +1,6 @@
 package volumes
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -37,27 +36,39 @@ func (c *Client) findQualified(name string) error {
 
 	service, _, _ := strings.Cut(name, "/")
 	if err := c.find(c.session.Qualify(service) + strings.TrimPrefix(name, service)); err != nil {
-		return cmp.Or(c.explainMember(name), err)
+		return c.findMounted(name, err)
 	}
 	return nil
 }
 
-// explainMember returns an error if a name is that of a volume inside a group with another name, and otherwise nil.
-func (c *Client) explainMember(typed string) error {
+// findMounted looks for a name among the workloads' volumes. It selects a group whose volume has that name in its Compose file, and
+// explains a volume inside a group with another name. Otherwise it returns notFound.
+func (c *Client) findMounted(typed string, notFound error) error {
 	all, _ := c.session.Workloads() // the caller has another error to report
 	project, _ := c.app.LocalProject()
 	name := strings.TrimSuffix(compose.NativeName(typed), "-0")
+	isMeant := func(candidate string) bool {
+		return candidate != "" && (candidate == name || candidate == project.Name+"-"+name)
+	}
 
 	for _, stored := range all {
 		for _, spec := range client.SpecsIn(stored) {
-			at := slices.IndexFunc(spec.Volumes, func(v workload.Volume) bool { return v.Name == name || v.Name == project.Name+"-"+name })
-			if group := spec.VolumeGroup(stored.Key, 0); at >= 0 && !strings.HasPrefix(group+"-", typed+"-") {
+			at := slices.IndexFunc(spec.Volumes, func(v workload.Volume) bool { return isMeant(v.Name) || isMeant(v.Alias) })
+			if at < 0 {
+				continue
+			}
+
+			v, group := spec.Volumes[at], spec.VolumeGroup(stored.Key, 0)
+			if isMeant(v.Alias) && v.Name == spec.Group {
+				return c.find(v.Name)
+			}
+			if !strings.HasPrefix(group+"-", typed+"-") {
 				return exit.Errorf(exit.Failed, "volume %s: not found, but the group %s has the volume %s\n"+
-					"  Name %[2]s instead. The command then acts on all volumes of that group.", typed, group, spec.Volumes[at].Name)
+					"  Name %[2]s instead. The command then acts on all volumes of that group.", typed, group, v.Name)
 			}
 		}
 	}
-	return nil
+	return notFound
 }
 
 // Remove deletes a volume that no workload uses from all cells, like "colloid volumes rm".
