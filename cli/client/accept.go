@@ -51,8 +51,8 @@ func (a *App) RegisterAccept(command *cobra.Command, names ...accept.Name) {
 func (a *App) Unaccepted(refusals []accept.Refusal) []accept.Refusal {
 	left := slices.DeleteFunc(slices.Clone(refusals), func(r accept.Refusal) bool { return a.Accepted.Has(r.Name) })
 	for _, r := range left {
-		if r.Name != "" && !a.refused.Has(r.Name) {
-			a.refused = append(a.refused, r.Name)
+		if r.Name != "" {
+			a.NoteRefusal(r.Name)
 		}
 	}
 	if len(left) == 0 || !a.IsInteractive() {
@@ -77,7 +77,14 @@ func (a *App) Unaccepted(refusals []accept.Refusal) []accept.Refusal {
 	return nil
 }
 
-// Refused returns the names of the refusals that [App.Unaccepted] has let stand.
+// NoteRefusal records a refusal by a rule that earlier versions lack, even if no flag lifts it. A script may not expect it.
+func (a *App) NoteRefusal(name accept.Name) {
+	if !a.refused.Has(name) {
+		a.refused = append(a.refused, name)
+	}
+}
+
+// Refused returns the names of the refusals that [App.Unaccepted] has let stand, and those from [App.NoteRefusal].
 func (a *App) Refused() []accept.Name {
 	return slices.DeleteFunc(slices.Clone(a.refused), a.Accepted.Has)
 }

@@ -72,12 +72,16 @@ func (s *service) groupedVolumes() []string {
 	return names
 }
 
+// MergesImageVolume reports whether Convert has failed because the volume for an image's VOLUME would join another group.
+func (p *Project) MergesImageVolume() bool { return p.mergesImageVolume }
+
 // failToMerge refuses a service that would need the data of several groups. volumes has the names that have led to those.
 func (s *service) failToMerge(groups, volumes []string, services []*service) {
 	remedy := "mount a new volume in place of one, and copy the data with `colloid volumes export` and `import`"
 	for _, other := range services {
 		for _, v := range other.imageVolumes() {
 			if slices.Contains(volumes, v.Name) {
+				s.project.mergesImageVolume = true
 				remedy += ". If " + other.Name + " does not need the data in its image's VOLUME " + v.MountPath +
 					", first deploy that service with `tmpfs: [" + v.MountPath + "]` as its only change"
 			}

@@ -30,6 +30,9 @@ var exitStatuses = map[plan.Code]int{
 	plan.CodeSecondWriter: ExitNotRun,
 }
 
+// unexpectedRefusals has the findings that no flag lifts, and that refuse what earlier versions have deployed.
+var unexpectedRefusals = []plan.Code{plan.CodeVolumeScaled, plan.CodeDirectProxy, plan.CodeMixedVersions}
+
 // Prepare returns the plan for a goal, unless the planner or the hosts refuse it. It writes nothing.
 func Prepare(s *client.Session, goal plan.Goal) (*Change, error) {
 	c, err := Propose(s, goal)
@@ -42,6 +45,12 @@ func Prepare(s *client.Session, goal plan.Goal) (*Change, error) {
 		c, err = Propose(s, goal)
 		if err != nil {
 			return nil, err
+		}
+	}
+
+	for _, f := range c.At(plan.LevelRefuse) {
+		if f.Accept == "" && slices.Contains(unexpectedRefusals, f.Code) {
+			s.App.NoteRefusal(accept.Name(f.Code))
 		}
 	}
 	if err := c.Refusal(); err != nil {

@@ -174,7 +174,7 @@ func (f fileFlags) complete(ctx context.Context, s *client.Session, all []draft)
 
 	tags := images.NewTagResolver(s)
 	keepMovedCopies(stored, all)
-	if err := inspectPinnedImages(tags, stored, all); err != nil {
+	if err := inspectPinnedImages(s.App, tags, stored, all); err != nil {
 		return goal, nil, err
 	}
 	if err := resolveImages(s.App, tags, stored, all); err != nil {

@@ -12,8 +12,9 @@ import (
 	"colloid.net/cli/plan"
 )
 
-// startStored follows an `up` that has failed. If a refusal that --accept lifts was among the causes, it starts the deployed version of the
-// services that are down. A script that runs `down && pull && up` may be older than that refusal, and must not leave the site down.
+// startStored follows an `up` that has failed. If a refusal that earlier versions lack was among the causes, it starts the deployed version
+// of the services that are down. A script that runs `down && pull && up` may be older than that refusal, and must not leave the
+// site down.
 func (f *upFlags) startStored(ctx context.Context, a *client.App, project *compose.Project, failure error) error {
 	refused := a.Refused()
 	isRefused := failure != nil && len(refused) > 0

@@ -35,6 +35,7 @@ func checkScalars(a *client.App, project *compose.Project, stored map[string]*wo
 	}
 
 	if len(problems) > 0 {
+		a.NoteRefusal("unquoted-value")
 		return exit.Rejected(problems...)
 	}
 	return nil

@@ -47,7 +47,7 @@ func (d *draft) setImageVolumes(declared []string) {
 
 // inspectPinnedImages finds the VOLUMEs of the new images that services name by their digest. Such an image needs no
 // registry to be applied, unless its service is new: only the first deploy can give it volumes at those paths.
-func inspectPinnedImages(tags *images.TagResolver, stored *client.Registers, all []draft) error {
+func inspectPinnedImages(a *client.App, tags *images.TagResolver, stored *client.Registers, all []draft) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 
@@ -65,6 +65,7 @@ func inspectPinnedImages(tags *images.TagResolver, stored *client.Registers, all
 		case err == nil:
 			d.setImageVolumes(resolved.Volumes)
 		case d.getsImageVolumes():
+			a.NoteRefusal("image-unread")
 			remedy := cmp.Or(images.RemedyFor(d.Spec.Image, operator.CauseOf(err)),
 				"\n  Try again once the registry supplies that digest, or send the image with `colloid images push`.")
 			problem := fmt.Sprintf("%s: %s: cannot read which VOLUMEs the image declares: %v%s", d.Place, d.Name(), err, remedy)

@@ -54,8 +54,9 @@ A VOLUME of the image becomes a replicated volume when a service with one contai
 their data after "colloid down", so the command refuses a new image whose files they would hide. -V refills those volumes. With
 SERVICE, -V refills them even if the image has not changed. It never empties a volume at whose path the image has no files.
 
-If a refusal that --accept can lift stops the command while services are down, it starts their previous release, raises
-an alarm, and exits with 1.
+If services are down, some refusals start their previous release, raise an alarm, and exit with 1: those that --accept
+can lift, and those about an image's VOLUME, an unquoted value, a linked directory, a direct proxy or the hosts'
+versions.
 
 Each change is a release, which "colloid rollback" can undo. "colloid help apply" explains releases, images and volumes.`,
 		Example: "  colloid up -d\n  colloid -f compose.yaml -f production.yaml up --wait --pull always\n" +
