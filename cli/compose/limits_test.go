@@ -46,6 +46,7 @@ func TestInputPastALimitIsRefused(t *testing.T) {
 		want  string
 	}{
 		".env":             {files{"compose.yaml": webService, ".env": doubling}, "more than 32 MiB"},
+		"a short .env":     {files{"compose.yaml": webService, ".env": strings.Split(doubling, "V26=")[0]}, "more than 32 MiB"},
 		"env_file":         {files{"compose.yaml": webService + "    env_file: a", "a": doubling}, "more than 32 MiB"},
 		"label_file":       {files{"compose.yaml": webService + "    label_file: a", "a": doubling}, "more than 32 MiB"},
 		"included .env":    {files{"compose.yaml": "include: [{path: b, env_file: a}]", "b": webService, "a": doubling}, "more than 32 MiB"},
