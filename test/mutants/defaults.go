@@ -129,6 +129,12 @@ var defaultsMutants = []mutant{
 		suite: suite{"addons/notifyd", "TestAlertmanagerFollowsAnAlarm"},
 	},
 	{
+		name:  "defaults-console-waits-for-a-dead-host",
+		file:  "cli/client/monitor.go",
+		edits: []edit{{"pingTimeout = 5 *", "pingTimeout = 25 *"}},
+		suite: suite{"cli/client", "TestViewerLeavesASilentHostBeforeItsFailover"},
+	},
+	{
 		name:  "defaults-returning-host-has-ready-instances",
 		file:  "meshd/workloads/cells.go",
 		edits: []edit{{"return c.lastAbsence.from != 0 &&", "return false &&"}},
