@@ -46,7 +46,6 @@ func TestInputPastALimitIsRefused(t *testing.T) {
 		want  string
 	}{
 		".env":             {files{"compose.yaml": webService, ".env": doubling}, "more than 32 MiB"},
-		"a short .env":     {files{"compose.yaml": webService, ".env": strings.Split(doubling, "V26=")[0]}, "more than 32 MiB"},
 		"env_file":         {files{"compose.yaml": webService + "    env_file: a", "a": doubling}, "more than 32 MiB"},
 		"label_file":       {files{"compose.yaml": webService + "    label_file: a", "a": doubling}, "more than 32 MiB"},
 		"included .env":    {files{"compose.yaml": "include: [{path: b, env_file: a}]", "b": webService, "a": doubling}, "more than 32 MiB"},
@@ -73,6 +72,14 @@ func TestInputPastALimitIsRefused(t *testing.T) {
 				t.Errorf("got %.300v, want %q", err, c.want)
 			}
 		})
+	}
+}
+
+// Unlike 40 lines, these would fit into memory without the limit.
+func TestVariablesDoubleOnlyUpToTheLimit(t *testing.T) {
+	doubling := "V0=x\n" + repeat(25, "V%d=${V%[2]d}${V%[2]d}\n")
+	if _, err := openIn(t, map[string]string{"compose.yaml": webService, ".env": doubling}); err == nil || !strings.Contains(err.Error(), "32 MiB") {
+		t.Errorf("got %.300v", err)
 	}
 }
 

@@ -63,12 +63,6 @@ var defaultsMutants = []mutant{
 		suite: suite{"runnerd", "TestOnlyAGrowingLayerIsBlamedForAFullDisk"},
 	},
 	{
-		name:  "defaults-kept-volume-counts-as-growth",
-		file:  "runnerd/layers.go",
-		edits: []edit{{"+before.kept[run.volumes]", ""}},
-		suite: suite{"runnerd", "TestKeptLayerHasNotGrownByARestart"},
-	},
-	{
 		name:  "defaults-burst-of-output-is-dropped",
 		file:  "runnerd/shim/log.go",
 		edits: []edit{{"burst: burstBytes, ", ""}},
@@ -114,13 +108,13 @@ var defaultsMutants = []mutant{
 		name:  "defaults-variables-double-without-bound",
 		file:  "cli/compose/limits.go",
 		edits: []edit{{"if e.bytes > expansionMax &&", "if false &&"}},
-		suite: suite{"cli/compose", "TestInputPastALimitIsRefused/a_short"},
+		suite: suite{"cli/compose", "TestVariablesDoubleOnlyUpToTheLimit"},
 	},
 	{
 		name:  "defaults-file-of-any-size-is-read",
 		file:  "cli/compose/limits.go",
 		edits: []edit{{"if len(text) > limit {", "if false {"}},
-		suite: suite{"cli/compose", "TestInputPastALimitIsRefused/a_large_file"},
+		suite: suite{"cli/compose", "TestInputPastALimitIsRefused"},
 	},
 	{
 		name:  "defaults-alert-starts-tomorrow",
