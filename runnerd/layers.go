@@ -34,9 +34,9 @@ const (
 	cleaningTime = 5 * time.Minute
 )
 
-// layerWatch stops a container that is filling the disk through its writable layer, which the kernel cannot limit without
-// project quotas. It does so before the volumes lose their space, because a kept layer stays. Before that, it names the container
-// with the most files. It runs on a goroutine of its own.
+// layerWatch stops a container that is filling the disk through its writable layer or its anonymous volumes, which the kernel
+// cannot limit without project quotas. It does so before the volumes lose their space, because kept files stay. Before that, it names
+// the container with the most files. It runs on a goroutine of its own.
 type layerWatch struct {
 	s        *Supervisor
 	baseline layerSizes
@@ -46,9 +46,10 @@ type layerWatch struct {
 
 // containerRun identifies one run of a container. Each has a new layer, unless the layer is kept.
 type containerRun struct {
-	id    InstanceID
-	epoch int
-	kept  string // the directory of a kept layer
+	id      InstanceID
+	epoch   int
+	kept    string // the directory of a kept layer
+	volumes string // the directory of its anonymous volumes, or ""
 }
 
 // layerSizes is one measurement.
@@ -57,7 +58,7 @@ type layerSizes struct {
 	took  time.Duration
 	space image.Space
 	sizes map[containerRun]uint64
-	kept  map[string]uint64 // all kept layers by directory, also those of stopped containers
+	kept  map[string]uint64 // all kept layers and anonymous volumes by directory, also those of stopped containers
 
 	// lead is the space that the present writers will take before the next measurement has ended.
 	lead uint64
@@ -223,7 +224,6 @@ func (f diskFillers) alarms(now time.Time) (alarms []api.Alarm) {
 type measuredContainer struct {
 	fileHolder
 	run     containerRun
-	volumes string // the directory of its anonymous volumes, or ""
 	group   cgroup.Group
 	isNew   bool // it has run for less than cleaningTime
 	mayKill bool // it is running without a disk limit, and is not being stopped
@@ -243,8 +243,7 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 			kept := w.s.containers.Kept
 			containers = append(containers, measuredContainer{
 				fileHolder: fileHolder{key: i.key, paths: i.spec.AnonymousVolumes(), isStopped: i.phase != phaseRunning},
-				run:        containerRun{id, i.epoch, kept.Layer(i.key, id.Slot, i.spec)},
-				volumes:    kept.Volumes(i.key, id.Slot, i.spec),
+				run:        containerRun{id, i.epoch, kept.Layer(i.key, id.Slot, i.spec), kept.Volumes(i.key, id.Slot, i.spec)},
 				group:      w.s.options.Groups.Path(i.group),
 				isNew:      i.phase == phaseRunning && i.process.Age() < cleaningTime,
 				mayKill:    i.phase == phaseRunning && i.spec.DiskMiB == 0 && i.forcedReason == "",
@@ -253,24 +252,21 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 	})
 
 	now.kept = map[string]uint64{}
-	for _, layer := range w.s.containers.Kept.Layers() {
-		now.kept[layer] = image.KeptLayerSize(layer, space)
+	for _, part := range w.s.containers.Kept.Parts() {
+		now.kept[part] = image.KeptLayerSize(part, space)
 	}
 
 	now.largest = w.largestStopped(now.kept, space)
 	for _, c := range containers {
-		deleted, deletedInVolumes := procfs.DeletedFiles(c.group.Members(), c.volumes)
+		deleted, deletedInVolumes := procfs.DeletedFiles(c.group.Members(), c.run.volumes)
 		c.layer = now.kept[c.run.kept]
+		c.anonymous = now.kept[c.run.volumes] + deletedInVolumes
 		if c.mayKill {
 			c.layer = max(c.layer, w.s.images.LayerSize(c.run.id.String(), space)) + deleted
-			now.sizes[c.run] = c.layer
+			now.sizes[c.run] = c.size()
 		}
 		if c.isNew && c.run.kept != "" && c.run.kept == w.stopped {
 			now.cleaning = c.run
-		}
-
-		if c.volumes != "" {
-			c.anonymous = image.KeptLayerSize(c.volumes, space) + deletedInVolumes
 		}
 		if c.size() > now.largest.size() {
 			now.largest = c.fileHolder
@@ -298,8 +294,8 @@ func (w *layerWatch) largestStopped(layers map[string]uint64, space image.Space)
 	return largest
 }
 
-// findCulprit returns the container whose layer has grown most between two measurements, if the disk is nearly full and
-// the layers took at least half of the space that was lost. A pull or a volume that fills the disk thus stops nothing.
+// findCulprit returns the container whose files have grown most between two measurements, if the disk is nearly full and
+// the containers' files took at least half of the space that was lost. A pull or a replicated volume that fills the disk thus stops nothing.
 // isSettled is false while the disk is nearly full, but too little has changed to decide.
 func findCulprit(before, now *layerSizes) (culprit containerRun, found, isSettled bool) {
 	if before.at.IsZero() || !now.isNearlyFull() {
@@ -308,7 +304,7 @@ func findCulprit(before, now *layerSizes) (culprit containerRun, found, isSettle
 
 	var most, total uint64
 	for run, size := range now.sizes {
-		growth := size - min(size, max(before.sizes[run], before.kept[run.kept]))
+		growth := size - min(size, max(before.sizes[run], before.kept[run.kept]+before.kept[run.volumes]))
 		total += growth
 		if growth > most {
 			culprit, most = run, growth

@@ -39,8 +39,9 @@ func TestOnlyAGrowingLayerIsBlamedForAFullDisk(t *testing.T) {
 }
 
 func TestKeptLayerHasNotGrownByARestart(t *testing.T) {
-	before := layerSizes{at: time.Now(), space: image.Space{Free: 1000, Total: 2000, Floor: 100}, kept: map[string]uint64{"layer": 900}}
-	now := layerSizes{space: image.Space{Free: 100, Total: 2000, Floor: 100}, sizes: map[containerRun]uint64{{epoch: 2, kept: "layer"}: 900}}
+	before := layerSizes{at: time.Now(), space: image.Space{Free: 1000, Total: 2000, Floor: 100}, kept: map[string]uint64{"layer": 450, "volumes": 450}}
+	run := containerRun{epoch: 2, kept: "layer", volumes: "volumes"}
+	now := layerSizes{space: image.Space{Free: 100, Total: 2000, Floor: 100}, sizes: map[containerRun]uint64{run: 900}}
 	if _, found, _ := findCulprit(&before, &now); found {
 		t.Error("a container that has written nothing would be stopped")
 	}
@@ -77,8 +78,8 @@ func TestAnOperatorGetsTimeToDeleteFiles(t *testing.T) {
 }
 
 func TestLargestFilesAreNamedByTheirPathsInTheContainer(t *testing.T) {
-	layer := t.TempDir()
-	for name, mebibytes := range map[string]int{"a": 1, "var/log/app.log": 4, "var/b": 2, "tmp/c": 3, "small": 0} {
+	layer := filepath.Join(t.TempDir(), "layer")
+	for name, mebibytes := range map[string]int{"a": 1, "var/log/app.log": 4, "var/b": 2, "../volume/rows": 3, "small": 0} {
 		path := filepath.Join(layer, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			t.Fatal(err)
@@ -88,7 +89,8 @@ func TestLargestFilesAreNamedByTheirPathsInTheContainer(t *testing.T) {
 		}
 	}
 
-	if got, want := largestFiles(layer), "/var/log/app.log (4 MiB), /tmp/c (3 MiB), /var/b (2 MiB)"; got != want {
+	directories := map[string]string{"/": layer, "/data": filepath.Join(layer, "../volume"), "/gone": filepath.Join(layer, "gone")}
+	if got, want := largestFiles(directories), "/var/log/app.log (4 MiB), /data/rows (3 MiB), /var/b (2 MiB)"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -27,10 +27,15 @@ func (w *layerWatch) stop(culprit containerRun) {
 	const cause = "filled the disk"
 
 	var run *backend.Run
+	directories := map[string]string{"/": oci.WrittenFiles(culprit.kept)}
 	w.s.do(func() {
 		i := w.s.instances[culprit.id]
 		if i == nil || i.epoch != culprit.epoch || i.forcedReason != "" {
 			return
+		}
+
+		for _, mount := range i.spec.AnonymousVolumes() {
+			directories[mount] = oci.VolumeFiles(culprit.volumes, mount)
 		}
 
 		run = new(w.s.runOf(i))
@@ -52,7 +57,7 @@ func (w *layerWatch) stop(culprit containerRun) {
 	}
 
 	w.stopped = culprit.kept
-	files := largestFiles(oci.WrittenFiles(culprit.kept))
+	files := largestFiles(directories)
 	w.s.post(func() {
 		i := w.s.instances[culprit.id]
 		switch {
@@ -65,16 +70,16 @@ func (w *layerWatch) stop(culprit containerRun) {
 	})
 }
 
-// largestFiles lists the largest files below a directory with their sizes, as in "/var/log/app.log (900 MiB)".
-func largestFiles(directory string) string {
-	root, err := os.OpenRoot(directory)
-	if err != nil {
-		return "" // the names only help an operator
-	}
-	defer root.Close()
-
+// largestFiles lists the largest files of a container with their sizes, as in "/var/log/app.log (900 MiB)". directories maps the
+// container's paths to the host's.
+func largestFiles(directories map[string]string) string {
 	search := fileSearch{deadline: time.Now().Add(searchTimeout)}
-	search.visit(root, "/", 0)
+	for name, directory := range directories {
+		if root, err := os.OpenRoot(directory); err == nil { // the names only help an operator
+			search.visit(root, name, 0)
+			root.Close()
+		}
+	}
 
 	var texts []string
 	for _, f := range search.largest {

@@ -45,12 +45,15 @@ func TestAlarmNamesTheContainerThatTakesTheDisk(t *testing.T) {
 	awaitRecovery()
 
 	// The image's VOLUME may have a database, so its files stay until the operator decides.
-	n.run(cell, 1, "exec", "shop-db", "dd", "if=/dev/zero", "of=/data/rows", "bs=1M")
+	const grow = "while head -c 200000 /dev/zero >>/data/rows; do sleep 0.002; done"
+	_, _ = cell.Run(t.Context(), "exec", "shop-db", "sh", "-c", grow) // it is killed with the container
+	n.await(cell, "a stop that names the file", hasCriticalAlarm(api.AlarmWorkloadFillingDisk, "/data/rows"))
+	n.run(cell, 0, "start", "shop-db")
 	n.await(cell, "an alarm about the volume", hasAlarm("mostly in /data"))
 	n.run(cell, 0, "exec", "shop-db", "test", "-s", "/data/rows")
 
 	// Deleting them needs no space, not even the little that runnerd has freed meanwhile.
-	_ = os.WriteFile(filepath.Join(directory, "rest"), make([]byte, 8<<20), 0o600)
+	_ = os.WriteFile(filepath.Join(directory, "rest"), make([]byte, 32<<20), 0o600)
 	n.run(cell, 0, "delete", "shop-db")
 	n.eventually("free space", func() error { return os.WriteFile(filepath.Join(directory, "filler"), make([]byte, 32<<20), 0o600) })
 	n.run(cell, 0, "-f", file, "up", "-d")

@@ -3,7 +3,6 @@ package oci
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"net/netip"
 	"os"
@@ -211,7 +210,7 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 			continue
 		}
 
-		v := workload.Volume{Name: fmt.Sprintf("%.8x", sha256.Sum256([]byte(path))), MountPath: path}
+		v := workload.Volume{Name: anonymousName(path), MountPath: path}
 		mount, err := makeVolume(b.Kept.volumes(j), v, rootfs, base, isNew, advance)
 		if err != nil {
 			return nil, err

@@ -2,6 +2,7 @@ package oci
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -71,8 +72,15 @@ func (k *KeptFiles) Layer(key string, slot uint16, spec *workload.Spec) string {
 // WrittenFiles returns the directory of a layer that has the container's changes, under the paths that the container sees.
 func WrittenFiles(layer string) string { return filepath.Join(layer, filesName, "upper") }
 
-// Layers returns the directories of all kept layers.
-func (k *KeptFiles) Layers() []string { return glob(k.directory, "*/*/layer-*") }
+// VolumeFiles returns the directory of the anonymous volume at a path. volumes is the result of [KeptFiles.Volumes].
+func VolumeFiles(volumes, path string) string { return filepath.Join(volumes, anonymousName(path)) }
+
+func anonymousName(path string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byte(path))) }
+
+// Parts returns the directories of all kept layers and anonymous volumes.
+func (k *KeptFiles) Parts() []string {
+	return append(glob(k.directory, "*/*/layer-*"), glob(k.directory, "*/*/volumes")...)
+}
 
 // StoppedPart is a layer, or the anonymous volumes, of a replica that has no instance.
 type StoppedPart struct {
