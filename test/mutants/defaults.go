@@ -63,6 +63,12 @@ var defaultsMutants = []mutant{
 		suite: suite{"runnerd", "TestOnlyAGrowingLayerIsBlamedForAFullDisk"},
 	},
 	{
+		name:  "defaults-kept-volume-counts-as-growth",
+		file:  "runnerd/layers.go",
+		edits: []edit{{"+before.kept[run.volumes]", ""}},
+		suite: suite{"runnerd", "TestKeptLayerHasNotGrownByARestart"},
+	},
+	{
 		name:  "defaults-burst-of-output-is-dropped",
 		file:  "runnerd/shim/log.go",
 		edits: []edit{{"burst: burstBytes, ", ""}},
