@@ -308,6 +308,8 @@ type response struct {
 	// A check reports the directory's first symbolic link, and whether the directory is missing. The operator may be unable to look.
 	Link      string `json:"link,omitempty"`
 	IsMissing bool   `json:"is_missing,omitempty"`
+	// HasOldHolder is set by a check if the volume must be mounted anew before the directory can be live.
+	HasOldHolder bool `json:"has_old_holder,omitempty"`
 	// Disarmed has the files, relative to the directory, whose privileges the copy lacks.
 	Disarmed []string `json:"disarmed,omitempty"`
 	Error    string   `json:"error,omitempty"`

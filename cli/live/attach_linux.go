@@ -65,6 +65,9 @@ func (h *host) checkRecord() error {
 	if err := h.checkGrants(); err != nil {
 		return err
 	}
+	if h.IsMoving { // its volumes are new, or are mounted anew first
+		return nil
+	}
 	return h.checkHolder()
 }
 

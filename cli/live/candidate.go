@@ -43,7 +43,8 @@ type Candidate struct {
 	// IsAccepted is set if the project has moved from Docker although the directory could not be live.
 	IsAccepted bool
 
-	link string // the first symbolic link in the directory; see Examine
+	hasOldHolder bool   // see Examine
+	link         string // the first symbolic link in the directory; see Examine
 }
 
 // unnamedError is the obstacle of a path to which the operator must agree by typing it. The Compose file may come from anyone.
@@ -309,7 +310,7 @@ func Examine(ctx context.Context, s *client.Session, project *compose.Project, a
 			found, c.Obstacle = r.send(ctx, s.App)
 		}
 
-		c.link = found.Link
+		c.link, c.hasOldHolder = found.Link, found.HasOldHolder
 		if c.Obstacle == nil || !found.IsMissing {
 			examined = append(examined, c)
 		}

@@ -53,6 +53,7 @@ func (r request) perform(ctx context.Context, a *client.App) (done response, err
 		done.Disarmed, err = h.detach()
 	case r.OnlyChecks:
 		done.IsMissing = isMissing(r.Path)
+		done.HasOldHolder = h.checkHolder() != nil
 		done.Link, err = h.check()
 	default:
 		done.Original, err = h.attach()

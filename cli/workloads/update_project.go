@@ -2,7 +2,9 @@ package workloads
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -151,7 +153,40 @@ func (p *olderProject) describe() []string {
 	if len(p.adopters) > 0 {
 		lines = append(lines, "deploy and restart "+strings.Join(p.adopters, ", ")+", with copies of "+strings.Join(p.adopted, ", ")+" in place of volumes")
 	}
+	if names := p.remounted(); len(names) > 0 {
+		lines = append(lines, "stop and start "+strings.Join(names, ", ")+", whose volumes the earlier version has mounted")
+	}
 	return lines
+}
+
+// remounted returns the running workloads that have to stop, so that their volumes are mounted anew.
+func (p *olderProject) remounted() (names []string) {
+	groups := live.GroupsToRemount(p.directories)
+	for _, key := range slices.Sorted(maps.Keys(p.specs)) {
+		if spec := p.specs[key]; spec.Replicas > 0 && !spec.Job && len(spec.Volumes) > 0 && slices.Contains(groups, spec.VolumeGroup(key, 0)) {
+			names = append(names, client.NameOf(key))
+		}
+	}
+	return names
+}
+
+// attach makes the directories live. The services that it stops run again whatever happens.
+func (p *olderProject) attach(ctx context.Context, s *client.Session) (err error) {
+	defer p.app.HandlesInterrupt.Store(p.app.HandlesInterrupt.Swap(true))
+	lasting := context.WithoutCancel(ctx)
+
+	if names := p.remounted(); len(names) > 0 {
+		names = append([]string{"--project-name", p.entry.Name}, names...)
+		defer func() { err = errors.Join(err, p.app.Run(lasting, append([]string{"start"}, names...)...)) }()
+
+		if err := p.app.Run(ctx, append([]string{"stop"}, names...)...); err != nil {
+			return err
+		}
+	}
+
+	// A directory that Unmount has removed must return even after a failure.
+	err = live.Unmount(ctx, s, p.project, p.directories)
+	return errors.Join(err, live.AttachAll(lasting, s, p.project, p.directories, live.AttachOptions{Force: p.force}))
 }
 
 // update makes the changes. The entry comes last, because it tells `colloid status` that nothing is left.
@@ -159,7 +194,7 @@ func (p *olderProject) update(ctx context.Context, s *client.Session) error {
 	if err := p.adopt(ctx); err != nil {
 		return err
 	}
-	if err := live.AttachAll(ctx, s, p.project, p.directories, live.AttachOptions{Force: p.force}); err != nil {
+	if err := p.attach(ctx, s); err != nil {
 		return err
 	}
 
