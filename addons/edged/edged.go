@@ -82,6 +82,8 @@ type daemon struct {
 	synced     time.Time // when meshd last sent the routes
 	isRefusing bool      // the listeners are closed; see followWithoutMeshd
 
+	vacated []uint16 // see api.EdgeConfig.Vacate
+
 	// held has the numbers of held requests by route. Every change is gossiped, so they are sampled once per heartbeat.
 	held    map[string]int
 	sampled time.Time
@@ -130,8 +132,12 @@ func Run(ctx context.Context, socket string, options policyfile.Options, restart
 	api.Follower{Socket: socket, Interval: syncInterval, Lost: d.disconnected, Read: func(client *api.Client, _ bool) error {
 		d.applyPolicy()
 		d.edge.Stopping = ctx.Err() != nil
+		reported := d.vacated
 		err := d.sync(ctx, client)
-		for err == nil && d.proxy.Withdraw() { // a stop waits for the report, so that must not wait for the next change
+
+		// A stop waits for the report, so that must not wait for the next change.
+		for err == nil && (d.proxy.Withdraw() || !slices.Equal(reported, d.vacated)) {
+			reported = d.vacated
 			err = d.sync(ctx, client)
 		}
 		if err == nil && d.idle() {
@@ -214,7 +220,7 @@ func (d *daemon) applyPolicy() {
 
 	for l, s := range d.servers {
 		isRemoved := !slices.Contains(desired, l) && !d.idle() // Run waits for the last ones
-		if isRemoved || d.isRefusing {
+		if isRemoved || d.isRefusing || d.isVacated(l) {
 			s.Stop(reloadGrace)
 			delete(d.servers, l)
 			delete(d.listeners, l.Address)
@@ -237,7 +243,7 @@ func (d *daemon) applyPolicy() {
 		}
 	}
 
-	edge.Up = len(d.servers)+len(d.inherited) > 0
+	edge.Up = len(d.servers)+len(d.inherited)+len(d.vacated) > 0
 	if problem != nil {
 		edge.Problem = strings.ReplaceAll(problem.Error(), "\n", "; ")
 		if edge.Problem != d.edge.Problem {
@@ -252,8 +258,10 @@ func (d *daemon) updateTrust() {
 	d.trustedProxies.Store(newTrustedProxies(d.file.Policy(), *d.proxy.Containers.Load(), d.tunnels, &d.proxy.Notices))
 }
 
+func (d *daemon) isVacated(l listening) bool { return slices.Contains(d.vacated, l.Address.Port()) }
+
 func (d *daemon) listen(l listening) error {
-	if d.servers[l] != nil || !d.started || d.isRefusing {
+	if d.servers[l] != nil || !d.started || d.isRefusing || d.isVacated(l) {
 		return nil
 	}
 
@@ -331,7 +339,8 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 
 	// The local certificates come before the first listener, because clients may already be waiting in its queue.
 	d.certs.Maintain(ctx)
-	if !d.started || d.isRefusing {
+	if !d.started || d.isRefusing || !slices.Equal(d.vacated, config.Vacate) {
+		d.vacated = config.Vacate
 		d.started = true
 		d.isRefusing = false
 		d.applyPolicy()
@@ -370,7 +379,7 @@ func (d *daemon) followEdges(ctx context.Context, config api.EdgeConfig) {
 
 func (d *daemon) report() []byte {
 	report := api.EdgeReport{Edge: d.edge, CA: d.certs.CA(), Routes: map[string]api.RouteReport{}}
-	report.Tunnels = d.file.Policy().TrustedWorkloads
+	report.Tunnels, report.Vacated = d.file.Policy().TrustedWorkloads, d.vacated
 
 	isSampling := time.Since(d.sampled) >= api.WatchHeartbeat*9/10 // the previous heartbeat may have been late
 	if isSampling {

@@ -228,6 +228,8 @@ type EdgeReport struct {
 	Warnings []Alarm `json:"warnings,omitempty"`
 	// Tunnels names the workloads that host policy trusts as proxies.
 	Tunnels []string `json:"tunnels,omitempty"`
+	// Vacated repeats EdgeConfig.Vacate once those ports are closed.
+	Vacated []uint16 `json:"vacated,omitempty"`
 }
 
 // EdgeConfig is everything that edged learns about the cluster, apart from the shared secrets.
@@ -243,6 +245,8 @@ type EdgeConfig struct {
 	HostNetworks []netip.Prefix `json:"host_networks,omitempty"`
 	// Tunnels has the addresses of this host's containers of EdgeReport.Tunnels.
 	Tunnels []netip.Addr `json:"tunnels,omitempty"`
+	// Vacate has the ports of a direct proxy that is stopped. The edge leaves them to the host's programs.
+	Vacate []uint16 `json:"vacate,omitempty"`
 	// Majority is set if this cell reaches more than half of the cells, itself included. While an edge is suspected,
 	// only the cells that have answered since it fell silent count.
 	Majority bool `json:"majority"`

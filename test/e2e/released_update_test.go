@@ -41,21 +41,21 @@ func TestOneCommandUpdatesAHostThatAReleaseHasMoved(t *testing.T) {
 	u.writeProject("shop", earlierMove)
 	u.in("shop", `mkdir -p data html /opt/shop/media /etc/shop/certs; echo price >data/price; echo first | tee html/page /etc/shop/certs/cert
 		docker compose up -d; docker compose exec -T web sh -c 'echo order >/orders/a; echo photo >/media/a'
-		colloid up --from-docker=shop; colloid exec -T web sh -c 'for d in www orders media; do echo later >/$d/new; done'`)
+		colloid up --from-docker=shop --link-docker; colloid exec -T web sh -c 'for d in www orders media; do echo later >/$d/new; done'`)
 	u.asRoot(upgradeCommand + "; echo renewed >/etc/shop/certs/cert")
 
 	const update = "colloid moved update"
-	const isUnchanged = "test ! -e /usr/bin/docker.distrib -a ! -e /etc/colloid/link -a ! -e /etc/colloid-directories.json; colloid status"
+	const isUnchanged = "test ! -e /usr/bin/docker.distrib -a ! -e /etc/colloid/link -a ! -e /etc/colloid-directories-2.json; colloid status"
 	u.step("status names the command, which refuses before any change", func() {
-		u.in("shop", "echo stray >data/stray")
-		t.Log(u.expectAs("root", 2, update+" --yes", "--accept no-backup", "./data cannot be live", "nothing was changed"))
-		t.Log(u.expectAs("root", 2, update+" --force --accept no-backup", "/opt/shop/media", "deploy and restart shop-proxy", "--yes"))
+		u.asRoot("colloid moved unlink; echo stray >/opt/shop/media/stray")
+		t.Log(u.expectAs("root", 2, update+" --yes", "--accept no-backup", "/opt/shop/media cannot be live", "nothing was changed"))
+		t.Log(u.expectAs("root", 2, update+" --force --accept no-backup", "/opt/shop/media", "deploy and restart shop-proxy", "stop and start shop-web", "--yes"))
 		u.asRoot(isUnchanged, update)
 	})
 
 	u.step("the update", func() {
 		t.Log(u.asRoot(update+" --force --accept no-backup --yes", "up to date"))
-		u.in("shop", "cat data/new /opt/shop/media/new /var/lib/docker/volumes/shop_orders/_data/new before-colloid/data/stray", "later\nlater\nlater\nstray")
+		u.in("shop", "cat data/new /opt/shop/media/new /var/lib/docker/volumes/shop_orders/_data/new /opt/shop/media.before-colloid/stray", "later\nlater\nlater\nstray")
 
 		u.withoutRestart(func() { u.asRoot(update, "up to date") })
 		if status := u.asRoot("colloid status"); strings.Contains(status, update) || strings.Contains(status, "stale") {
@@ -68,5 +68,16 @@ func TestOneCommandUpdatesAHostThatAReleaseHasMoved(t *testing.T) {
 		u.in("shop", `mv /root/.config/colloid /root/colloid-config; echo second | tee html/page /etc/shop/certs/cert
 			docker compose exec -T proxy cat /certs/cert | grep second; docker compose restart web
 			docker compose exec -T web cat /html/page | grep second; systemctl is-active colloid-edits.timer`)
+	})
+
+	// init has turned the edge on, because ports 80 and 443 were free.
+	u.step("a stopped direct proxy takes the edge off its ports", func() {
+		u.asRoot("rm -rf /root/.config/colloid; mv /root/colloid-config /root/.config/colloid; colloid cluster policy add runnerd 'port_min 80' --yes")
+		u.registry.Push(t, "front:latest", boxImage(t, "front", nil))
+		u.writeProject("front", `services: {web: {image: "REGISTRY/front:latest", stop_signal: SIGKILL, ports: ["80:80", "443:80"]}}`)
+
+		const visit = "curl -sSfm 5 --retry 5 --retry-all-errors 127.0.0.1:443"
+		u.in("front", "colloid up -d; ss -ltnp | grep edged; colloid stop; "+listenOn("80")+"; "+listenOn("443")+"; colloid start; "+visit, "welcome")
+		u.awaitText("ss -ltnp 'sport = :443'", "edged")
 	})
 }

@@ -124,6 +124,11 @@ func (h dockerHost) returnWithExport(project string) (refusal string) {
 	return refusal
 }
 
+// listenOn returns a command that binds a port as certbot does.
+func listenOn(port string) string {
+	return `perl -MIO::Socket::INET -e 'IO::Socket::INET->new(LocalPort => ` + port + `, Listen => 1, ReuseAddr => 1) or die "bind: $!"'`
+}
+
 func TestWayBackReturnsEveryFileWithItsRights(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
@@ -159,7 +164,7 @@ func TestWayBackReturnsEveryFileWithItsRights(t *testing.T) {
 	})
 
 	h.step("a program of the host has port 80 between a stop and a start", func() {
-		const listen = `perl -MIO::Socket::INET -e 'IO::Socket::INET->new(LocalPort => 80, Listen => 1, ReuseAddr => 1) or die "bind: $!"'`
+		listen := listenOn("80")
 		h.expectAs("root", 98, listen, "bind")
 		for _, pair := range [][2]string{{"stop web", "start web"}, {"stop", "start"}, {"down", "up -d"}} {
 			h.asRoot("cd ~admin/shop; docker compose "+pair[0]+"; "+listen+"; docker compose "+pair[1]+"; "+visit, "challenge")

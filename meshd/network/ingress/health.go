@@ -47,6 +47,7 @@ func (c *Controller) statusPage(status *api.Status, after string) {
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
 		w.HeldRequests = held[schema.WorkloadName(w.Key)]
+		w.ClosesPorts = w.ClosesPorts || (w.Replicas == 0 && c.holdsPortOf(w.Key))
 		if w.Replicas > 0 {
 			w.RouteProblem = problems[schema.WorkloadName(w.Key)]
 		}
