@@ -107,7 +107,7 @@ func TestCertbotRenewsTheCertificatesOfAMovedProxy(t *testing.T) {
 		renew(project, "--standalone")
 		renew(system, "--standalone")
 
-		h.shell("colloid init --no-ingress --packages v1 root@host1 root@host2 root@host3")
+		h.shell("colloid init --no-ingress --packages v1 root@host1")
 		key := strings.Fields(h.asRoot("colloid trust operator keygen 2>/dev/null"))
 		h.shell("colloid trust add mover " + key[len(key)-1] + " --role admin")
 		h.shell("colloid cluster policy add --yes runnerd 'port_min 80'")
@@ -158,6 +158,7 @@ func TestCertbotRenewsTheCertificatesOfAMovedProxy(t *testing.T) {
 	})
 
 	h.step("a failover", func() {
+		h.shell("colloid cells add --yes --packages v1 root@host2 root@host3")
 		renew(system, webroot+"'docker kill -s HUP proxy'")
 		awaitCertificates(h.Address)
 		h.awaitOn(h.host(2), "colloid status | grep 'Three copies, automatic failover'")
