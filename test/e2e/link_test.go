@@ -122,6 +122,12 @@ func (h linkedServer) startOtherProjects() {
 	h.asRoot("cd /srv/blog; colloid up -d", "docker commands for blog on this host now go to Colloid")
 	h.asRoot(`cd /srv/blog; docker compose up -d; test -z "$(docker.distrib ps -aqf name=blog)"`, "blog-web unchanged")
 
+	// apply lists nothing, so attach has to.
+	h.install("/srv/notes/compose.yaml", "services: {web: {"+boxService+", volumes: [./data:/www]}}")
+	h.asRoot("cd /srv/notes; mkdir data; echo note >data/a; colloid apply --wait --attach=false; ! colloid moved ls | grep notes")
+	h.asRoot("cd /srv/notes; colloid volumes attach", "docker commands for notes on this host now go to Colloid")
+	h.asRoot(`cd /srv/notes; docker compose up -d; test -z "$(docker.distrib ps -aqf name=notes)"`, "notes-web unchanged")
+
 	h.asRoot("cd /srv/shop; colloid -p preview up -d db", "docker commands for preview still go to Docker", "shop_db")
 	h.asRoot("colloid delete -p preview; ! colloid moved ls | grep preview")
 }
