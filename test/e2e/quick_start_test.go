@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"strings"
 	"testing"
 
 	"colloid.net/internal/testenv"
@@ -23,8 +24,11 @@ func TestReadmeQuickStartMovesAProject(t *testing.T) {
 	h.writeFile("shop/compose.yaml", quickStartProject)
 	h.asRoot(`cd ~admin/shop; mkdir data; docker compose up -d; docker exec shop-web-1 sh -c 'echo 3 >/www/price; echo cake >/orders/a'`)
 
-	// On a terminal, root agrees to the cluster, to do without backups, and to the move.
-	h.writeFile("quick-start", documentedBlock(t, "../../README.md", "colloid init localhost"))
+	// A directory stands in for the bucket. On a terminal, root agrees to the cluster, the destination and the move.
+	local := strings.NewReplacer(
+		"colloid init localhost\n", "colloid init localhost\ninstall -d -o colloid-backup /var/backups/colloid; systemctl restart colloid-backup\n",
+		"s3:https://s3.example.com/bucket/colloid", "/var/backups/colloid", "'s3_key ACCESS_KEY_ID SECRET_ACCESS_KEY' ", "")
+	h.writeFile("quick-start", local.Replace(documentedBlock(t, "../../README.md", "colloid init localhost")))
 	t.Log(h.shell(`printf 'y\ny\ny\n' | ssh -tt root@host1 'cd ~admin/shop && sh -e ../quick-start'`))
 
 	// Docker's copy has the same files, so colloid must see what the host and cron write from now on.
@@ -32,4 +36,5 @@ func TestReadmeQuickStartMovesAProject(t *testing.T) {
 	h.same("the volumes", h.on(h.Host, "cd ~admin/shop; colloid exec -T web cat /www/price /orders/a"), "3\n4\n5\ncake\npie")
 	h.same("the live directory", h.on(h.Host, "cat ~admin/shop/data/price"), "3\n4\n5")
 	h.same("the site", h.on(h.Host, "curl -sSm 5 127.0.0.1:8080/price"), "3\n4\n5")
+	h.asRoot("colloid backups ls", "shop")
 }
