@@ -70,7 +70,7 @@ func (h *hostCopies) find(s *client.Session, m compose.HostCopy) (*hostFiles, er
 	}
 
 	recorded := edits.Sources(h.app, m.Workload)[m.Target]
-	if !h.readsHere(s, m, recorded, kept != nil) {
+	if !h.isSourceHere(s, m, recorded, kept != nil) {
 		return kept, nil
 	}
 
@@ -82,8 +82,8 @@ func (h *hostCopies) find(s *client.Session, m compose.HostCopy) (*hostFiles, er
 	return found, err
 }
 
-// readsHere reports whether this host supplies the files of a mount. recorded is the source that it has sent to that target, or "".
-func (h *hostCopies) readsHere(s *client.Session, m compose.HostCopy, recorded string, isDeployed bool) bool {
+// isSourceHere reports whether this host supplies the files of a mount. recorded is the source that it has sent to that target, or "".
+func (h *hostCopies) isSourceHere(s *client.Session, m compose.HostCopy, recorded string, isDeployed bool) bool {
 	isNamed := slices.Contains(h.flags.allowed, m.Source) || h.flags.adoptsPaths || h.importsFromHere(s)
 	startsEmpty := h.flags.imports.StartEmpty && !h.flags.copiesProject
 

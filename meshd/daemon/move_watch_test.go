@@ -29,3 +29,20 @@ func TestReleasedMoveWithoutACommandRaisesAnAlarm(t *testing.T) {
 		t.Errorf("a host without a journal has the alarm %q", alarm.Text)
 	}
 }
+
+func FuzzMoveAlarm(f *testing.F) {
+	f.Add(`{"shop": {"directory": "/srv/shop", "released": true}}`)
+	f.Add(`{"shop": null}`)
+	path := filepath.Join(f.TempDir(), movejournal.Name)
+
+	f.Fuzz(func(t *testing.T, journal string) {
+		if err := os.WriteFile(path, []byte(journal), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		alarm := moveAlarm(path, time.Now().Add(2*moveUnattendedAfter))
+		if (alarm.Text == "") != (alarm.Hint == "") {
+			t.Errorf("got %+v, want both a text and a hint, or neither", alarm)
+		}
+	})
+}

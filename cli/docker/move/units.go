@@ -85,8 +85,8 @@ func foregroundObstacles(u units.Unit) []string {
 		return nil
 	}
 
-	lines := []string{fmt.Sprintf("the unit %s runs `docker compose %s` in the foreground, so it would remove or restart the containers during the move",
-		u.Name, c.Command)}
+	lines := []string{fmt.Sprintf("the unit %s runs `%s` in the foreground, so it would remove or restart the containers during the move",
+		u.Name, cmdline.Format("docker compose %s", c.Command))}
 	settings := []string{"[Service]", "Type=oneshot", "RemainAfterExit=yes", "Restart=no"}
 
 	place := cmp.Or(c.Script, "the unit's ExecStart")
