@@ -10,6 +10,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
 	"colloid.net/test/e2e/debimage"
 )
 
@@ -115,12 +116,15 @@ func (s *server) awaitScheduledRun() {
 
 	before, err := count(s.t.Context())
 	s.check(err)
-	s.wait("the scheduled job to run", func(ctx context.Context) error {
-		if now, err := count(ctx); now <= before {
-			return fmt.Errorf("it has %d runs: %w", now, err)
+
+	// A run that the first host had taken waits for failover_after, which is two minutes.
+	s.check(cluster.WaitFor(s.t.Context(), 3*waitTimeout, "the scheduled job to run", func(ctx context.Context) error {
+		now, err := count(ctx)
+		if err == nil && now <= before {
+			return fmt.Errorf("it still has %d runs", now)
 		}
-		return nil
-	})
+		return err
+	}))
 }
 
 func (s *server) addHostAndWitness() {
