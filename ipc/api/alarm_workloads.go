@@ -31,7 +31,7 @@ var (
 		"List the job's runs with `colloid explain`. To stop runs that hang, give the job a `timeout`.")
 
 	AlarmMoveInterrupted = defineAlarm("move-interrupted",
-		"A move from Docker has failed or was interrupted. Colloid does not run the project, and Docker's containers may be stopped.",
+		"A move from Docker has failed or was interrupted. Docker's containers may be stopped, or the project's directories may have old data.",
 		"On the Docker host, repeat `colloid up`, or return to Docker with `colloid moved abandon PROJECT`.")
 
 	AlarmReleaseRefused = defineAlarm("release-refused",

@@ -53,7 +53,7 @@ func TestKeptFiles(t *testing.T) {
 
 	must(k.take(next, 1<<20))
 	k.Expire(owner, true, 0)
-	if layers := k.Layers(); !slices.Equal(layers, []string{nextLayer}) {
+	if layers := glob(k.directory, "*/*/layer-*"); !slices.Equal(layers, []string{nextLayer}) {
 		t.Errorf("after an update, the layers are %q", layers)
 	}
 
