@@ -781,7 +781,7 @@ func isRun(signed, raw []byte) bool {
 		return false
 	}
 
-	job.Schedule, job.Run = "", run.Run
+	job.Schedule, job.TimeZone, job.Run = "", "", run.Run
 	expected, _ := workload.Encode(job)
 	return bytes.Equal(expected, raw)
 }

@@ -147,6 +147,16 @@ func TestScheduledRunsNeedNoSignature(t *testing.T) {
 	}
 }
 
+func TestRunOfAJobWithATimeZoneNeedsNoSignature(t *testing.T) {
+	l, job := newStore(t), workload.Spec{Job: true, Restart: workload.RestartNever, Schedule: "@daily", TimeZone: "Europe/Berlin"}
+	add(t, l, sign(l, "admin", "job.a", encode(t, job)))
+
+	job.Schedule, job.TimeZone, job.Run = "", "", 5
+	if err := l.Permits("job.a", encode(t, job)); err != nil {
+		t.Error(err)
+	}
+}
+
 func FuzzDecode(f *testing.F) {
 	f.Add(trusttest.Roster("root", 7, 1)[1].Encode())
 	f.Fuzz(func(t *testing.T, raw []byte) {
