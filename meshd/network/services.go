@@ -349,6 +349,12 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 		entry.Containers = map[string][]netip.Addr{}
 	}
 
+	// A proxy such as nginx resolves shop-web-1 only when it starts. That may be before the container, whose address also changes with
+	// each restart. So the name of an only container stands for the service.
+	if s.spec.DockerCompatible && s.spec.Replicas == 1 && !s.spec.EveryCell {
+		entry.Synonyms = s.containerNames(0)
+	}
+
 	// Worst first, so that a successor replaces the instance that it took the slot from.
 	for _, i := range slices.SortedStableFunc(slices.Values(s.instances), func(a, b instance) int {
 		return int(b.rank) - int(a.rank)
@@ -358,12 +364,12 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 			entry.Replicas[fmt.Sprint(i.slot)] = c.addresses(i.address, i.ipv6)
 		}
 
-		// Docker resolves the name of a container, which Compose numbers from 1, and its host name.
+		// Docker resolves the name of a container, and its host name.
 		if s.spec.DockerCompatible && i.rank != onDeadCell {
 			addresses := c.addresses(i.address, i.ipv6)
 			entry.Containers[i.spec.DefaultHostname(s.key, i.slot, uint64(i.cell))] = addresses
-			if len(s.spec.Volumes) == 0 || s.spec.Replicas <= 1 { // otherwise db-1 is the host name of the second replica
-				entry.Containers[fmt.Sprintf("%s-%d", s.name, int(i.slot)+1)] = addresses
+			for _, name := range s.containerNames(i.slot) {
+				entry.Containers[name] = addresses
 			}
 		}
 
@@ -389,4 +395,25 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 	}
 
 	return entry
+}
+
+// separators turns a name of Compose into a workload's name.
+var separators = strings.NewReplacer("_", "-", ".", "-")
+
+// containerNames returns the names that Compose gives to the container in a slot. Compose numbers them from 1.
+func (s *service) containerNames(slot uint16) []string {
+	if len(s.spec.Volumes) > 0 && s.spec.Replicas > 1 {
+		return nil // db-1 is the host name of the second replica
+	}
+
+	suffix := fmt.Sprint("-", int(slot)+1)
+	names := []string{s.name + suffix}
+
+	// The workload of my_shop-web-1 is my-shop-web. One of its aliases is the service's name as the file has it.
+	for _, alias := range s.spec.Aliases {
+		if written := s.spec.WrittenProject() + "-" + alias.Name; written != s.name && separators.Replace(written) == s.name {
+			names = append(names, written+suffix)
+		}
+	}
+	return names
 }

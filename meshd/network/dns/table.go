@@ -21,6 +21,9 @@ type Service struct {
 	Replicas   map[string][]netip.Addr // stateful replicas by index, whether ready or not
 	Containers map[string][]netip.Addr // names of single instances
 	Clients    []Client                // its containers on this host
+
+	// Synonyms are like Aliases in all networks, but yield to any workload or alias of the same name.
+	Synonyms []string
 }
 
 // Client is a container that can send queries.
@@ -82,15 +85,23 @@ func NewServiceTable(services []*Service, edge ...netip.Addr) *Table {
 
 // addContainers adds the names of a service's instances, except where a workload has the same name.
 func (t *Table) addContainers(s *Service) {
+	for _, name := range s.Synonyms {
+		t.addIfFree(name, s.Networks, s)
+	}
 	for name, addresses := range s.Containers {
-		if t.services[name] == nil {
-			t.services[name] = map[string][]*Service{}
-		}
+		t.addIfFree(name, s.Networks, &Service{Name: name, Project: s.Project, Addresses: addresses})
+	}
+}
 
-		for _, network := range s.Networks {
-			if t.services[name][network] == nil {
-				t.services[name][network] = []*Service{{Name: name, Project: s.Project, Addresses: addresses}}
-			}
+// addIfFree gives a service a name in those of some networks that do not have that name.
+func (t *Table) addIfFree(name string, networks []string, s *Service) {
+	if t.services[name] == nil {
+		t.services[name] = map[string][]*Service{}
+	}
+
+	for _, network := range networks {
+		if t.services[name][network] == nil {
+			t.services[name][network] = []*Service{s}
 		}
 	}
 }
