@@ -153,21 +153,21 @@ func (p *olderProject) describe() []string {
 	if len(p.adopters) > 0 {
 		lines = append(lines, "deploy and restart "+strings.Join(p.adopters, ", ")+", with copies of "+strings.Join(p.adopted, ", ")+" in place of volumes")
 	}
-	if names := p.remounted(); len(names) > 0 {
-		lines = append(lines, "stop and start "+strings.Join(names, ", ")+", whose volumes the earlier version has mounted")
+	if keys := p.remounted(); len(keys) > 0 {
+		lines = append(lines, "stop and start "+namesOf(keys)+", whose volumes the earlier version has mounted")
 	}
 	return lines
 }
 
-// remounted returns the running workloads that have to stop, so that their volumes are mounted anew.
-func (p *olderProject) remounted() (names []string) {
+// remounted returns the keys of the running workloads that have to stop, so that their volumes are mounted anew.
+func (p *olderProject) remounted() (keys []string) {
 	groups := live.GroupsToRemount(p.directories)
 	for _, key := range slices.Sorted(maps.Keys(p.specs)) {
 		if spec := p.specs[key]; spec.Replicas > 0 && !spec.Job && len(spec.Volumes) > 0 && slices.Contains(groups, spec.VolumeGroup(key, 0)) {
-			names = append(names, client.NameOf(key))
+			keys = append(keys, key)
 		}
 	}
-	return names
+	return keys
 }
 
 // attach makes the directories live. The services that it stops run again whatever happens.
@@ -175,11 +175,12 @@ func (p *olderProject) attach(ctx context.Context, s *client.Session) (err error
 	defer p.app.HandlesInterrupt.Store(p.app.HandlesInterrupt.Swap(true))
 	lasting := context.WithoutCancel(ctx)
 
-	if names := p.remounted(); len(names) > 0 {
-		names = append([]string{"--project-name", p.entry.Name}, names...)
-		defer func() { err = errors.Join(err, p.app.Run(lasting, append([]string{"start"}, names...)...)) }()
+	// Unlike a key, a name after --project-name would mean a service.
+	if keys := p.remounted(); len(keys) > 0 {
+		targets := append([]string{"--project-name", p.entry.Name}, keys...)
+		defer func() { err = errors.Join(err, p.app.Run(lasting, append([]string{"start"}, targets...)...)) }()
 
-		if err := p.app.Run(ctx, append([]string{"stop"}, names...)...); err != nil {
+		if err := p.app.Run(ctx, append([]string{"stop"}, targets...)...); err != nil {
 			return err
 		}
 	}
