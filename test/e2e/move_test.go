@@ -1,10 +1,12 @@
 package e2e
 
 import (
+	"context"
 	"strings"
 	"testing"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
 )
 
 const (
@@ -77,8 +79,20 @@ func (h dockerHost) moveUntil(step string) {
 	h.asRoot("rm -f /run/trapped /home/admin/status; echo " + step + " >/run/trap")
 	h.asAdmin(`cd shop; PATH=~/trap:$PATH; (set +e; sh -c 'echo $$ >~/pid; exec env --default-signal colloid up --link-docker=false --from-docker=shop` + shopAccepts + `'
 		echo $? >~/status) >~/said 2>&1 &`)
-	h.awaitOn(h.Host, "test -e /run/trapped -o -e /home/admin/status")
+	h.awaitMove("test -e /run/trapped -o -e /home/admin/status")
 	h.asRoot("test -e /run/trapped || { cat /home/admin/said; false; }")
+}
+
+// awaitMove is like awaitOn for a condition that a move must reach first.
+func (h dockerHost) awaitMove(script string) {
+	h.t.Helper()
+	err := cluster.WaitFor(h.t.Context(), 4*waitTimeout, "the move", func(ctx context.Context) error {
+		_, err := h.Run(ctx, "timeout 20 sh -c 'until "+script+"; do sleep 0.2; done'")
+		return err
+	})
+	if err != nil {
+		h.t.Fatalf("%v\n%s", err, h.asRoot("cat /home/admin/said || true"))
+	}
 }
 
 // resumeMove runs a script as root, lets the paused move go on, and checks the move's output.

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/test/cluster"
 	"colloid.net/test/e2e/debimage"
 )
 
@@ -190,18 +189,6 @@ func (s *server) pauseMove(project, step string) {
 		echo $? >~/status) >~/said 2>&1 &`)
 	s.awaitMove("test -e /run/trapped -o -e /home/admin/status")
 	s.asRoot("test -e /run/trapped || { cat /home/admin/said; false; }")
-}
-
-// awaitMove is like awaitOn for a condition that a move of four projects must reach first.
-func (s *server) awaitMove(script string) {
-	s.t.Helper()
-	err := cluster.WaitFor(s.t.Context(), 4*waitTimeout, "the move", func(ctx context.Context) error {
-		_, err := s.Run(ctx, "timeout 20 sh -c 'until "+script+"; do sleep 0.2; done'")
-		return err
-	})
-	if err != nil {
-		s.t.Fatalf("%v\n%s", err, s.asRoot("cat /home/admin/said || true"))
-	}
 }
 
 // awaitSites waits until each site has confirmed another order of a customer.
