@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -112,7 +113,13 @@ func TestCertbotRenewsTheCertificatesOfAMovedProxy(t *testing.T) {
 		h.shell("colloid trust add mover " + key[len(key)-1] + " --role admin")
 		h.shell("colloid cluster policy add --yes runnerd 'port_min 80'")
 
-		in("mkdir certbot/www; docker compose up -d; colloid up --from-docker=site --accept no-backup")
+		// Only the laptop can grant the link's key its rights.
+		const move = "colloid up --from-docker=site --accept no-backup"
+		refusal := h.expectAs("root", 1, "cd ~admin/site; mkdir certbot/www; docker compose up -d; "+move, "cannot manage the project yet")
+		for _, remedy := range regexp.MustCompile("where you ran init, run `(.*)`").FindAllStringSubmatch(refusal, -1) {
+			h.shell(remedy[1])
+		}
+		in(move, "site has moved from Docker")
 		awaitCertificates(h.Address)
 	})
 

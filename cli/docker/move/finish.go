@@ -73,26 +73,32 @@ func (set *Set) reopen(s *client.Session, j *journal) error {
 	return err
 }
 
-// completeRelease turns the edge on, and gives out the keys. The projects run in any case, so a failure becomes a remark.
+// completeRelease turns the edge on, and gives out the keys. The projects run in any case, so a failure waits for the last step.
 func (set *Set) completeRelease(ctx context.Context, s *client.Session) {
 	state, err := set.readState(s)
 	if err != nil {
-		return // the wait fails too, and the next command comes here again
+		set.leaveIncomplete(err)
+		return
 	}
 
-	first := set.first()
 	needsEdge := slices.ContainsFunc(set.entries(), func(j *journal) bool { return j != nil && j.NeedsEdge })
 	if needsEdge && !hasEdge(state.status) {
 		command := append([]string{"cluster", "policy", "add", "edged"}, edgePolicy...)
 		if err := set.app.Run(ctx, append(command, "--yes")...); err != nil {
-			first.remark("warning: nothing serves the routes, because the edge did not start: %v\n  Run `%s`.", err,
-				cmdline.Format("colloid cluster policy add edged %s", edgePolicy))
+			remedy := "  On the machine where you ran init, run `" + cmdline.Format("colloid cluster policy add edged %s", edgePolicy) + "`."
+			err = exit.Wrap("nothing serves the routes, because the edge did not start", err)
+			set.leaveIncomplete(exit.WithLine(err, remedy))
 		}
 	}
 
 	if err := hostsetup.GrantKeys(ctx, set.app, slices.Collect(maps.Values(state.specs))); err != nil {
-		first.remark("warning: %v", err)
+		set.leaveIncomplete(err)
 	}
+}
+
+// leaveIncomplete keeps the move from ending. It drops the cause's exit status, which may say that nothing has changed.
+func (set *Set) leaveIncomplete(cause error) {
+	set.incomplete = append(set.incomplete, &exit.Error{Code: exit.Failed, Lines: []string{cause.Error()}, Cause: cause})
 }
 
 func hasEdge(status *api.Status) bool { return status.Ingress != nil && len(status.Ingress.Edges) > 0 }
@@ -201,7 +207,7 @@ func (set *Set) finishAll(ctx context.Context, outcomes map[*Move]error) error {
 			set.failures = append(set.failures, err)
 		}
 	}
-	return joinFailures(slices.Concat(set.failures, notes))
+	return joinFailures(slices.Concat(set.incomplete, set.failures, notes))
 }
 
 // joinFailures returns an error with the messages of all, and the exit status of the first. It is nil if there are none.
@@ -232,6 +238,11 @@ func (m *Move) finish(ctx context.Context, outcome error) error {
 
 		if err := m.attachDirectories(ctx); err != nil {
 			return exit.WithLine(err, unfinished)
+		}
+
+		// The journal makes the next command try the edge and the keys again.
+		if len(m.set.incomplete) > 0 {
+			return exit.Errorf(exit.Failed, "%s", unfinished)
 		}
 		if err := m.set.journals.forget(m.journal); err != nil {
 			return exit.WithLine(err, unfinished)

@@ -23,9 +23,10 @@ type Set struct {
 	neighbours []neighbour // those that stop with the set
 	stage      stage       // of the first member
 
-	journals *hostJournal
-	attempt  plan.Move
-	failures []error // of members after the release
+	journals   *hostJournal
+	attempt    plan.Move
+	failures   []error // of members after the release
+	incomplete []error // of the steps after the release that all members share
 }
 
 // Close lets the next move on this host begin. It accepts a nil set.

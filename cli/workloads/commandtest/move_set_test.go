@@ -148,6 +148,36 @@ func TestProxyGoesBehindTheEdgeOfAnotherMember(t *testing.T) {
 	}
 }
 
+// The edge and the keys need the cluster file and the root key, which this machine lacks.
+func TestMoveIsUnfinishedUntilItsLastChangeToTheHost(t *testing.T) {
+	d := newDockerServer(t)
+	d.States["spread.notes-web"] = api.WorkloadFailed
+	d.in("notes", "up", "--from-docker=notes").ExpectError(t, exit.NeedsOperator, "is not ready")
+	d.expectChanges("stop notes", "update --restart no notes")
+	delete(d.States, "spread.notes-web")
+
+	// A plan that turns the edge on would need the ports 80 and 443 of this machine.
+	path := filepath.Join(d.directory, "move.json")
+	var entries map[string]map[string]json.RawMessage
+	text, _ := os.ReadFile(path)
+	if err := json.Unmarshal(text, &entries); err != nil {
+		t.Fatal(err)
+	}
+	entries["notes"]["needs_edge"] = []byte("true")
+	text, _ = json.Marshal(entries)
+	d.write("move.json", string(text))
+
+	d.Locked(func() { d.HasNoEdge = true })
+	d.in("notes", "up", "-d").ExpectError(t, exit.Failed, "the edge did not start", "policy add edged", "repeat the command")
+	d.expectChanges(replaces("notes")...)
+
+	d.Locked(func() { d.HasNoEdge = false })
+	d.in("notes", "up", "-d").ExpectError(t, exit.OK, "notes has moved from Docker")
+	if _, err := os.Stat(path); err == nil {
+		t.Error("the journal is left")
+	}
+}
+
 func TestOtherMembersGetNoVariablesAndNoForce(t *testing.T) {
 	d := newDockerServer(t)
 	t.Setenv("MODE", "live")
