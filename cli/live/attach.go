@@ -37,6 +37,8 @@ type AttachOptions struct {
 	Force, FollowsLinks bool // the flags of `colloid volumes attach`
 	// IsMoving is set while Docker still has the project. Its containers will be gone, and docker linked, before the change.
 	IsMoving bool
+	// Recalls is set if Recall follows, so that a project on another host is no news.
+	Recalls bool
 }
 
 func attachCommand(a *client.App) *cobra.Command {
@@ -229,7 +231,7 @@ func Attach(ctx context.Context, s *client.Session, project *compose.Project, c 
 		s.App.Talk("the previous %s is kept in %s", c.Name, done.Original)
 	}
 	s.App.TalkOnce("note: a backup of a parent directory with --one-file-system skips the data in a live directory")
-	return awaitVolume(ctx, s, c, cell)
+	return awaitVolume(ctx, s, c, cell, o)
 }
 
 // mayHaveOwnFiles reports false if a path is missing, empty or already live.
@@ -245,7 +247,7 @@ func IsEmpty(path string) bool {
 }
 
 // awaitVolume reports the state of a directory that has just been attached.
-func awaitVolume(ctx context.Context, s *client.Session, c Candidate, cell string) error {
+func awaitVolume(ctx context.Context, s *client.Session, c Candidate, cell string, o AttachOptions) error {
 	err := s.Await(ctx, client.Within(mountTimeout, func() (bool, error) {
 		table, err := hostaccess.LocalMounts()
 		if err != nil {
@@ -271,8 +273,10 @@ func awaitVolume(ctx context.Context, s *client.Session, c Candidate, cell strin
 		}
 
 		s.App.Data("%s is attached", c.Name)
-		s.App.TalkOnce("warning: the directory is locked, because the project runs on %s\n"+
-			"  To bring the project here, run `colloid cluster rebalance`.", client.CellName(status, v.Owner))
+		if !o.Recalls {
+			s.App.TalkOnce("warning: the directory is locked, because the project runs on %s\n"+
+				"  To bring the project here, run `colloid cluster rebalance`.", client.CellName(status, v.Owner))
+		}
 		return true, nil
 	}))
 	if errors.Is(err, client.ErrTimeout) {

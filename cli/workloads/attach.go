@@ -223,11 +223,13 @@ func (d *directoryChoice) finish(ctx context.Context, deployment *deploy.Deploym
 		return err == nil && (outcome != nil || !slices.ContainsFunc(d.chosen, isPending)), err
 	}))
 	if err == nil || errors.Is(err, client.ErrTimeout) {
-		err = live.AttachAll(ctx, d.session, d.project, d.chosen, live.AttachOptions{})
+		err = live.AttachAll(ctx, d.session, d.project, d.chosen, live.AttachOptions{Recalls: outcome == nil})
 	}
 
 	const remedy = "the project is deployed, but not all of its directories are live\n  Remove the cause, and run `colloid volumes attach`."
 	switch {
+	case err == nil && outcome == nil:
+		return live.Recall(ctx, d.session, d.project.Name)
 	case err == nil:
 		return outcome
 	case outcome == nil:

@@ -255,7 +255,7 @@ func (m *Move) finish(ctx context.Context, outcome error) error {
 	if !movedlist.PlanLinks(m.app.Variable).AreInstalled() {
 		m.remark("warning: %s", movedlist.WithoutLinks)
 	}
-	return nil
+	return m.recall(ctx)
 }
 
 // where returns the words that send the operator to the project's directory, or "" for the command's own project.

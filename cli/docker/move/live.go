@@ -93,7 +93,7 @@ func (m *Move) attachDirectories(ctx context.Context) error {
 				continue
 			}
 
-			err := live.Attach(ctx, s, m.Project, c, live.AttachOptions{})
+			err := live.Attach(ctx, s, m.Project, c, live.AttachOptions{Recalls: true})
 			if err != nil && acceptsFailure {
 				stale = append(stale, c.Volume)
 			} else if err != nil {
@@ -110,6 +110,11 @@ func (m *Move) attachDirectories(ctx context.Context) error {
 		return m.listAsStale(ctx, stale)
 	}
 	return &exit.Error{Code: exit.Failed, Lines: append(failures, "a path that is not live has old data\n  "+accept.StaleDirectory.Remedy())}
+}
+
+// recall ends a move on the host of its directories. The move is complete even if that fails, and need not be repeated.
+func (m *Move) recall(ctx context.Context) error {
+	return m.app.With(func(s *client.Session) error { return live.Recall(ctx, s, m.Project.Name) })
 }
 
 // listAsStale has status name the sources of some volumes.
