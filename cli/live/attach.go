@@ -302,6 +302,9 @@ type request struct {
 	IsMoving   bool `json:"is_moving,omitempty"`
 	Compares   bool `json:"compares,omitempty"` // OnlyChecks has a fingerprint too
 
+	// Caller is the process of the operator's half. A deploy has the directories open from which it fills volumes.
+	Caller int `json:"caller,omitempty"`
+
 	Detaches bool `json:"detaches,omitempty"`
 	NoData   bool `json:"no_data,omitempty"`
 }
@@ -320,10 +323,11 @@ type response struct {
 }
 
 func (r request) send(ctx context.Context, a *client.App) (done response, err error) {
+	r.Caller = os.Getpid()
 	if a.Root {
 		done = r.answer(ctx, a)
 	} else {
-		input, _ := json.Marshal(r) // it has only strings and booleans
+		input, _ := json.Marshal(r) // it has only strings, numbers and booleans
 		output, err := hostsetup.AsRoot(ctx, a, input, "volumes", rootCommandName)
 		if err != nil {
 			return done, err

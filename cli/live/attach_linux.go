@@ -242,10 +242,17 @@ func (h *host) checkOriginal() error {
 		return nil
 	}
 
+	return checkUnusedBy(h.Path, h.isBystander)
+}
+
+// isBystander reports whether a process, given by its directory in /proc, would go on using the previous directory.
+func (r request) isBystander(process string) bool {
+	if process == fmt.Sprint("/proc/", r.Caller) {
+		return false
+	}
+
 	// The containers that a move stops have a namespace of their own.
-	return checkUnusedBy(h.Path, func(process string) bool {
-		return !h.IsMoving || isSameFile(process+"/ns/pid", "/proc/self/ns/pid")
-	})
+	return !r.IsMoving || isSameFile(process+"/ns/pid", "/proc/self/ns/pid")
 }
 
 // compareOriginal returns an error if the present directory has data that the volume lacks.

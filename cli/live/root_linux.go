@@ -92,8 +92,9 @@ func awaitLock(ctx context.Context, path string) (*os.File, error) {
 
 // writeList replaces the list, and has the guards mounted at each boot for as long as it has entries.
 func (h *host) writeList(list livedir.List) error {
+	// With --root, systemctl changes the links by itself. A running systemd that did so would ask for a reload at each later command.
 	if len(list) > 0 {
-		if err := h.run("systemctl", "--quiet", "--no-reload", "enable", guardUnit); err != nil {
+		if err := h.run("systemctl", "--quiet", "--root=/", "enable", guardUnit); err != nil {
 			return err
 		}
 		if err := h.run("sync", "--file-system", "/etc/systemd/system"); err != nil {
@@ -105,7 +106,7 @@ func (h *host) writeList(list livedir.List) error {
 		return fmt.Errorf("write the list of live directories: %w", err)
 	}
 	if len(list) == 0 {
-		_ = h.run("systemctl", "--quiet", "--no-reload", "disable", guardUnit) // without the list, the unit does nothing
+		_ = h.run("systemctl", "--quiet", "--root=/", "disable", guardUnit) // without the list, the unit does nothing
 	}
 	return nil
 }
