@@ -93,11 +93,14 @@ func (g *Signer) Sign(s *trust.Statement) error {
 	return nil
 }
 
+// ErrNotAuthorized means that the roster does not allow a change with the operator's key.
+var ErrNotAuthorized = errors.New("not authorized")
+
 // notAuthorized returns the error for a change that the roster does not allow.
 func (g *Signer) notAuthorized(subject string, cause error) error {
 	key := trust.PublicKey(g.Key)
 	if _, isListed := g.Entry(key); isListed || g.Epoch == 0 {
-		return exit.Errorf(exit.Failed, "%s: not authorized: %w", subject, cause)
+		return exit.Errorf(exit.Failed, "%s: %w: %w", subject, ErrNotAuthorized, cause)
 	}
 
 	return exit.Errorf(exit.Failed, "%s: not authorized: %w\n  To let this key change one project, have an admin run `%s`.\n"+

@@ -245,7 +245,7 @@ func (p *Project) reportUndecided() {
 	lines := []string{
 		"Colloid cannot tell where these paths are: " + strings.Join(sources, ", "),
 		"Add one of these lines at the top level of the file, or combine their keys for different paths.",
-		"To move the data into replicated volumes, add this line and repeat the command with --import-from HOST or --start-empty:",
+		"To move the data into replicated volumes, add this line. Unless you move the project from Docker, also add --import-from HOST or --start-empty:",
 		"  x-colloid: {replicate: " + list + "}",
 		"To leave the data on one host, without failover:",
 		"  x-colloid: {host: {HOST: " + list + "}}",

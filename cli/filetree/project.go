@@ -322,7 +322,8 @@ func (p *Project) ReadDirectory(source, target string, hidden []string) ([]workl
 
 	files, err := read(directory.Name(), target, hidden)
 	if errors.Is(err, fs.ErrPermission) {
-		err = fmt.Errorf("%w; the files of a read-only mount are sent by your account, so give it read access", err)
+		err = fmt.Errorf("%w; the files of a read-only mount are sent by your account, so give it read access, "+
+			"or deploy as root if root has a key", err)
 	}
 	return files, err
 }

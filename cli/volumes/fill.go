@@ -168,7 +168,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 				f.App.Talk("the workloads of the synchronous volume %s are stopped while %s is added to it", c.Name, fill.Volume)
 			}
 			if err := c.fill(fill); err != nil {
-				return "", exit.Errorf(exit.Failed, "fill volume %s from %s: %w\n  Deploy again.", fill.Volume, fill.Directory, err)
+				return "", fill.failure(err)
 			}
 			if !fill.IsMissing() {
 				f.Filled = append(f.Filled, fill)
@@ -236,6 +236,15 @@ func (c *Client) fill(f *Fill) error {
 		return c.fillEmpty(f)
 	}
 	return c.copyTree(f)
+}
+
+// failure returns the error for a fill that has failed.
+func (f *Fill) failure(err error) error {
+	remedy := "Deploy again."
+	if errors.Is(err, client.ErrNotAuthorized) {
+		remedy = "Only an admin can fill a volume. Run `colloid up -d` with an admin's key."
+	}
+	return exit.Errorf(exit.Failed, "fill volume %s from %s: %w\n  %s", f.Volume, f.Directory, err, remedy)
 }
 
 // copyTree makes a pass over the scanned directory.
