@@ -165,7 +165,13 @@ func (r remoteFile) copy(ctx context.Context, a *client.App, request *attach.Req
 // copyRun opens a copy stream and waits for the copy to finish.
 func copyRun(ctx context.Context, a *client.App, name string, request *attach.Request, prepare func(*execution)) error {
 	return a.With(func(s *client.Session) error {
-		streams, stream, target, err := openInside(a, s, api.StreamCopy, name, request)
+		target, status, err := client.FindReplica(a, s, name)
+		if err != nil {
+			return err
+		}
+
+		sendEdits(ctx, s, target.Key)
+		streams, stream, err := openReplica(s, api.StreamCopy, target, status, request)
 		if err != nil {
 			return err
 		}

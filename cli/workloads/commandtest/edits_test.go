@@ -167,7 +167,11 @@ func TestRestartSendsAnEditFirst(t *testing.T) {
 }
 
 func TestEveryCommandSendsFirst(t *testing.T) {
-	for _, command := range []string{"exec proxy true", "kill -s HUP proxy", "start --wait=false", "restart site-proxy/0", "run --no-deps proxy true"} {
+	commands := []string{
+		"exec proxy true", "cp proxy:/cert.pem " + t.TempDir(), "kill -s HUP proxy", "start --wait=false", "restart site-proxy/0",
+		"run --no-deps proxy true",
+	}
+	for _, command := range commands {
 		h := deployedHost(t)
 		h.write("cert.pem", certificate(2))
 		h.run(strings.Fields(command)...) // the fake cluster runs nothing
@@ -320,7 +324,13 @@ func TestUnsendableSourceFailsAfterTheRestart(t *testing.T) {
 		cause(h)
 
 		h.restart().ExpectError(t, exit.Failed, "site-proxy keeps its old copy of", says)
-		h.run("exec", "proxy", "true").ExpectError(t, h.run("exec", "proxy", "true").Exit, "warning: site-proxy keeps its old copy of")
+
+		// The fake cluster hangs up on an exec, either before or after the command has sent its request.
+		executed := h.run("exec", "proxy", "true")
+		executed.ExpectError(t, executed.Exit, "warning: site-proxy keeps its old copy of")
+		if executed.Exit == exit.Failed {
+			t.Errorf("%s: exec has failed instead of going on", says)
+		}
 		if now := h.Held(proxyKey); now.Generation == before.Generation || now.EnvironmentDigest != before.EnvironmentDigest {
 			t.Errorf("%s: the service has not restarted with its old files", says)
 		}
