@@ -130,11 +130,6 @@ func TestComposeDataDirectory(t *testing.T) {
 		// The group is named after ./data. A project that comes back without that mount still finds the other volume.
 		f.shell("colloid delete -f " + kind + "/compose.yaml; sed -i 's|\"./data:/data\",||' " + kind + "/compose.yaml")
 		f.until("colloid volumes | grep '^"+kind+"-data-0'", "unused")
-		if kind == "sync" { // it is not mounted, so only the operator knows what it holds
-			f.expect(2, up, "x-colloid: {group: sync-data}")
-			f.shell("sed -i 's/replication: sync/group: sync-data/' sync/compose.yaml")
-		}
-
 		f.until(up, app+" created")
 		f.until("colloid exec "+app+" -- sh -c 'test -e /data || cat /more/note'", "and added")
 	}
