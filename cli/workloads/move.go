@@ -89,7 +89,10 @@ func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedPr
 
 	hasMoved := set == nil || set.IsReleased()
 	if hasMoved && asksForLink && !f.DryRun {
-		return set, hostsetup.Link(ctx, a)
+		if err := hostsetup.Link(ctx, a); err != nil {
+			set.Close()
+			return nil, err
+		}
 	}
 	return set, nil
 }

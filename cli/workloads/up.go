@@ -138,11 +138,12 @@ func (f *upFlags) deploy(ctx context.Context, a *client.App, project *compose.Pr
 	}
 
 	set, err := f.findMove(ctx, a, placed, all)
+	if err != nil {
+		return err
+	}
 	defer set.Close()
 
 	switch {
-	case err != nil:
-		return err
 	case set != nil && !set.IsReleased():
 		return f.runMove(ctx, a, set, placed)
 	case set != nil && !f.DryRun && !f.noStart:

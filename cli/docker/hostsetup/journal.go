@@ -163,7 +163,7 @@ func keepJournal(path string, input io.Reader, output io.Writer) error {
 
 // touchUntil shows meshd that a command works on the journal's moves, so that it raises no alarm about them.
 func touchUntil(ended <-chan struct{}, path string) {
-	beats := time.Tick(movejournal.Heartbeat)
+	beats := time.Tick(movejournal.Heartbeat) //nolint:forbidigo // it waits for nothing
 	for {
 		_ = os.Chtimes(path, time.Time{}, time.Now()) // at worst, the alarm comes too early
 		select {
