@@ -1,7 +1,6 @@
 package releases
 
 import (
-	"maps"
 	"slices"
 	"strings"
 
@@ -21,10 +20,19 @@ func validRefusals(names []string) []string {
 // raiseRefusals warns of each project that runs its old release because `up` has refused the new one. The script that ran `up`
 // may have nobody who reads its output.
 func (c *Controller) raiseRefusals(status *api.Status) {
-	for _, project := range slices.Sorted(maps.Keys(c.projects)) {
+	// Hardly any project has a refusal, so an idle cell sorts and allocates nothing here.
+	var projects []string
+	for project, releases := range c.projects {
+		if len(releases[0].refused) > 0 {
+			projects = append(projects, project)
+		}
+	}
+	slices.Sort(projects)
+
+	for _, project := range projects {
 		newest := c.projects[project][0]
 		at := slices.IndexFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Project == project })
-		if len(newest.refused) == 0 || at < 0 {
+		if at < 0 {
 			continue
 		}
 
