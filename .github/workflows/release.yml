@@ -1,4 +1,4 @@
-# docs/releasing.md lists the settings that this workflow needs.
+# CONTRIBUTING.md lists the settings that this workflow needs.
 name: Release
 
 on:
