@@ -10,7 +10,6 @@ import (
 
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/filetree"
-	"colloid.net/internal/safepath"
 )
 
 // RootKeyDefault is the file of a root key, unless --root-key names another.
@@ -136,10 +135,7 @@ func (a *App) saveConsents() error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
 
 	text, _ := json.MarshalIndent(a.consents, "", "  ") // has only strings
-	return safepath.WriteFile(path, append(text, '\n'), 0o600)
+	return WriteOwnFile(path, append(text, '\n'))
 }

@@ -14,7 +14,6 @@ import (
 
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
-	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 )
@@ -196,10 +195,7 @@ func (a *App) UpdateContexts(change func(*Contexts) error) error {
 
 	text, err := json.MarshalIndent(contexts, "", "  ")
 	if err == nil {
-		err = os.MkdirAll(directory, 0o700)
-	}
-	if err == nil {
-		err = safepath.WriteFile(filepath.Join(directory, contextsName), append(text, '\n'), 0o600)
+		err = WriteOwnFile(filepath.Join(directory, contextsName), append(text, '\n'))
 	}
 	if err != nil {
 		return exit.Errorf(exit.Failed, "save the contexts: %w", err)

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"colloid.net/internal/safepath"
 	"colloid.net/ipc/operator"
 )
 
@@ -36,15 +35,12 @@ func (r Record[T]) Save(value *T) error {
 	if r == "" {
 		return errors.New("HOME is not set, or the host does not answer")
 	}
-	if err := os.MkdirAll(filepath.Dir(string(r)), 0o700); err != nil {
-		return err
-	}
 
 	text, err := json.Marshal(value)
 	if err != nil {
 		return err
 	}
-	return safepath.WriteFile(string(r), text, 0o600)
+	return WriteOwnFile(string(r), text)
 }
 
 // Forget removes the value, if there is one.

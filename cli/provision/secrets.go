@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
-	"colloid.net/internal/safepath"
 )
 
 // secretsDirectory, in the operator's configuration directory, has one file for each secret that was given on this
@@ -22,10 +20,7 @@ func saveSecrets(a *client.App, secrets map[string]string) error {
 	for name, value := range secrets {
 		path, err := a.PrivatePath(secretsDirectory, name)
 		if err == nil {
-			err = os.MkdirAll(filepath.Dir(path), 0o700)
-		}
-		if err == nil {
-			err = safepath.WriteFile(path, []byte(value), 0o600)
+			err = client.WriteOwnFile(path, []byte(value))
 		}
 		if err != nil {
 			return exit.Errorf(exit.Failed, "save the secret %s: %w", name, err)

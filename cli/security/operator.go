@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"colloid.net/cli/client"
@@ -130,7 +129,7 @@ func createKey(a *client.App, path string) (ed25519.PrivateKey, error) {
 	}
 
 	key := NewKey()
-	return key, writeKey(path, key)
+	return key, writeKey(a, path, key)
 }
 
 // NewKey returns a random private key.
@@ -140,20 +139,10 @@ func NewKey() ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed)
 }
 
-func writeKey(path string, key ed25519.PrivateKey) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+func writeKey(a *client.App, path string, key ed25519.PrivateKey) error {
+	if err := a.CreateKeyFile(path, fmt.Appendf(nil, "%s%x\n", filetree.KeyFilePrefix, key.Seed())); err != nil {
 		return exit.Errorf(exit.Failed, "create a key: %w", err)
 	}
-
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // O_EXCL does not follow a symlink
-	if err == nil {
-		_, err = fmt.Fprintf(file, "%s%x\n", filetree.KeyFilePrefix, key.Seed())
-		err = errors.Join(err, file.Sync(), file.Close())
-	}
-	if err != nil {
-		return exit.Errorf(exit.Failed, "create a key: %w", err)
-	}
-
 	return nil
 }
 

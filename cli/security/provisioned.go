@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -17,7 +16,6 @@ import (
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/verify"
-	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 )
 
@@ -36,7 +34,7 @@ func SaveRootKey(a *client.App, key ed25519.PrivateKey) error {
 	}
 
 	a.Talk("creating the cluster's root key in %s", path)
-	return writeKey(path, key)
+	return writeKey(a, path, key)
 }
 
 // RootKey reads the private half of a root key from a file or, if path is empty, from where SaveRootKey has put it.
@@ -156,11 +154,7 @@ func saveReview(a *client.App, root trust.Key, lines []string) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
-
-	return safepath.WriteFile(path, []byte(strings.Join(lines, "\n")+"\n"), 0o600)
+	return client.WriteOwnFile(path, []byte(strings.Join(lines, "\n")+"\n"))
 }
 
 // RepeatReview prints the changes to review that BeginTrust has listed for a root key on this machine.

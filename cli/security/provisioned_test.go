@@ -50,7 +50,7 @@ func TestRecoveryListsTheChangesOfARemovedKey(t *testing.T) {
 	home := t.TempDir()
 	variables := map[string]string{"HOME": home, client.EnvironmentOperatorKey: filepath.Join(home, "key")}
 	a := &client.App{Environment: client.Environment{Errors: &messages, Variable: func(name string) string { return variables[name] }}}
-	must(writeKey(variables[client.EnvironmentOperatorKey], trusttest.Private("bob")))
+	must(writeKey(a, variables[client.EnvironmentOperatorKey], trusttest.Private("bob")))
 
 	t.Chdir(home) // keeps the path of the socket short
 	listener, err := net.Listen("unix", "socket")
