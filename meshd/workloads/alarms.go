@@ -22,6 +22,7 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	history := summary.History{
 		InOutage:      r.inOutage(view),
 		IsFirstDeploy: r.failures.isFirstDeploy(view),
+		HasEdit:       view.wanted != nil && view.wanted.HasEdit(),
 		Schedule:      r.jobs.scheduleOf(view),
 		NextRun:       view.nextRun,
 		Halt:          view.halt(),

@@ -15,6 +15,7 @@ import (
 type History struct {
 	InOutage      bool          // replicas have been missing for too long
 	IsFirstDeploy bool          // no revision has been good yet
+	HasEdit       bool          // the workload has other files than its release
 	Schedule      *job.Schedule // nil unless it is a scheduled job
 	NextRun       int64         // in Unix seconds
 	GoodRelease   uint32        // the last good release before the project's current one, or 0
@@ -62,9 +63,7 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	switch {
 	case w.State == api.WorkloadStalled && h.InOutage && h.IsFirstDeploy:
 	case w.WasGood && (w.State == api.WorkloadStalled || w.State == api.WorkloadHeld):
-		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason,
-			"This version has worked before, so look for another cause with `"+cmdline.Format("colloid logs %s", name)+
-				"`. If a file in a volume is wrong, replace it with `colloid cp`. Then restart the service.")
+		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason, h.relapseHint(w))
 	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
 		hint := "Apply a version that works, or " + cmdline.RollbackAdvice(cmp.Or(w.Project, name), h.GoodRelease) + "."
 		if w.VolumeGroup != "" {
@@ -86,6 +85,21 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	if h.Schedule != nil {
 		h.missedRun(w.Key, add)
 	}
+}
+
+// relapseHint returns the remedy for a version that fails although it has been good. An edit does not make a new version.
+func (h History) relapseHint(w *api.WorkloadStatus) string {
+	name := schema.WorkloadName(w.Key)
+	if !h.HasEdit {
+		return "This version has worked before, so look for another cause with `" + cmdline.Format("colloid logs %s", name) +
+			"`. If a file in a volume is wrong, replace it with `colloid cp`. Then restart the service."
+	}
+
+	project := cmp.Or(w.Project, name)
+	return "This version has worked before, but its read-only files have been edited. Read `" + cmdline.Format("colloid logs %s", name) +
+		"`. If an edit is wrong, correct the file on its host, and run `" + cmdline.Format("colloid restart %s", name) +
+		"` there. To undo all edits, run `" + cmdline.Format("colloid rollback %s RELEASE", project) +
+		"` with the current release from `" + cmdline.Format("colloid releases %s", project) + "`."
 }
 
 // shortfallHint returns the remedy for a workload that lacks replicas. The alarm's text has the cause.

@@ -50,6 +50,19 @@ func TestStalledFirstDeployRaisesOneAlarm(t *testing.T) {
 	}
 }
 
+func TestAdviceAfterAnEditLeadsToItsSource(t *testing.T) {
+	for hasEdit, want := range map[bool]string{false: "colloid cp", true: "colloid restart shop-web"} {
+		var hints string
+		w := api.WorkloadStatus{Key: "spread.shop-web", Project: "shop", Replicas: 1, State: api.WorkloadStalled, WasGood: true}
+		History{HasEdit: hasEdit}.Alarms(&w, func(a api.Alarm) { hints += a.Hint })
+
+		advisesRollback := strings.Contains(hints, "colloid rollback shop RELEASE")
+		if !strings.Contains(hints, want) || advisesRollback != hasEdit || strings.Contains(hints, "colloid cp") == hasEdit {
+			t.Errorf("with an edit: %v: %s", hasEdit, hints)
+		}
+	}
+}
+
 func TestOnlyLastingReadinessEndsAnOutage(t *testing.T) {
 	for readyFor, want := range map[time.Duration]bool{time.Second: true, time.Minute: false} {
 		var outage Outage
