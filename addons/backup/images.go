@@ -76,6 +76,7 @@ func (j *job) saveImage(ctx context.Context, local string, image api.PushedImage
 
 	for _, d := range users {
 		d.Problem = fmt.Sprintf("its pushed image cannot be read: %v", failure)
+		d.hold = nil
 	}
 	return nil
 }

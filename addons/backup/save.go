@@ -2,6 +2,7 @@ package backup
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -34,6 +35,23 @@ var (
 	// errEvicted ends the first attempt at a backup that has lost a snapshot. The second takes new ones, or reads the present data.
 	errEvicted = errors.New("a snapshot was deleted during the backup")
 )
+
+// heldError is the reason why a backup lacks a workload that a restore or a move holds, or its volume.
+type heldError struct{ isMove bool }
+
+func (e heldError) Error() string {
+	if e.isMove {
+		return "it is being moved from Docker"
+	}
+	return "it is being restored"
+}
+
+// isFault reports whether a part is missing for another reason than work in progress. If such work takes too long, or is
+// abandoned, its project becomes overdue.
+func isFault(err error) bool {
+	_, isHeld := errors.AsType[heldError](err)
+	return err != nil && !isHeld && !errors.Is(err, errUploading)
+}
 
 // job is one backup in progress.
 //
@@ -120,21 +138,30 @@ func (j *job) save(ctx context.Context) (api.Backup, error) {
 		return api.Backup{}, err
 	}
 
+	err = j.shortfall()
+	return j.Backup, err
+}
+
+// shortfall sets Incomplete, and returns what a finished backup lacks, or nil.
+func (j *job) shortfall() error {
+	uploadErr := j.uploadError()
 	if len(j.failures) == 0 {
-		return j.Backup, j.uploadError()
+		return uploadErr
 	}
 
-	isFault := func(err error) bool { return !errors.Is(err, errUploading) }
 	cause := j.failures[max(0, slices.IndexFunc(j.failures, isFault))]
 	if len(j.failures) > 1 {
 		cause = fmt.Errorf("%w; %d more are missing", cause, len(j.failures)-1)
 	}
 
 	j.Incomplete = j.incompleteProjects()
-	if len(j.Incomplete) == 0 {
-		return j.Backup, fmt.Errorf("all projects are saved, but the backup is incomplete: %w", cause)
+	if uploadErr != nil && !isFault(cause) { // work in progress must not hide a failure
+		return fmt.Errorf("the backup lacks %s; for the rest, %w", strings.Join(j.Missing, ", "), uploadErr)
 	}
-	return j.Backup, fmt.Errorf("%d of %d projects are saved, and the backup is incomplete for %s: %w",
+	if len(j.Incomplete) == 0 {
+		return fmt.Errorf("all projects are saved, but the backup is incomplete: %w", cause)
+	}
+	return fmt.Errorf("%d of %d projects are saved, and the backup is incomplete for %s: %w",
 		len(j.Projects)-len(j.Incomplete), len(j.Projects), strings.Join(j.Incomplete, ", "), cause)
 }
 
@@ -235,7 +262,7 @@ func (j *job) captureAll(ctx context.Context, status *api.Status, definitions []
 				project = d.spec.Project
 			}
 			if d.spec.IsBeingRestored() {
-				c.err = errors.New("it is being restored")
+				c.err = heldError{d.spec.IsBeingMoved()}
 			}
 		}
 
@@ -500,15 +527,18 @@ func (j *job) writeDiskDifference(ctx context.Context, archive *tar.Writer, c *c
 	return err
 }
 
-// finish completes the backup with its definitions, unless it equals the newest one.
-func (j *job) finish(ctx context.Context, definitions []definition) error {
+func (j *job) noteDefinitions(definitions []definition) {
 	for _, d := range definitions {
 		if d.Problem != "" {
-			j.noteMissing(d.Key, errors.New(d.Problem))
+			j.noteMissing(d.Key, cmp.Or(d.hold, errors.New(d.Problem)))
 		}
 		j.noteNeeds(d)
 	}
+}
 
+// finish completes the backup with its definitions, unless it equals the newest one.
+func (j *job) finish(ctx context.Context, definitions []definition) error {
+	j.noteDefinitions(definitions)
 	j.needs = slices.Compact(slices.Sorted(slices.Values(j.needs)))
 	j.Projects = slices.Compact(slices.Sorted(slices.Values(j.Projects)))
 	j.noteRestored(definitions)

@@ -458,9 +458,8 @@ func (s *schedule) report(state string, now time.Time) api.BackupHost {
 		report.OverdueProjects = strings.Join(projects, ", ")
 	}
 
-	// An upload in progress has not failed. If it takes too long, its project becomes overdue.
 	incomplete := s.completing.failure
-	if errors.Is(incomplete, errUploading) {
+	if !isFault(incomplete) {
 		incomplete = nil
 	}
 

@@ -60,6 +60,7 @@ type definition struct {
 
 	applied        *workload.Spec      // as stored, whether or not it serves
 	status         *api.WorkloadStatus // may be nil
+	hold           error               // the heldError, if that is its Problem
 	hasNeverServed bool                // it is a service of which no revision has passed its probation
 	secretsOf      [32]byte            // the environment whose secrets replace those of spec, or zero
 }
@@ -154,7 +155,8 @@ func fetchDefinition(client *api.Client, key string) (d definition, err error) {
 	case len(entries.Entries) > 1:
 		d.Problem = "it is in conflict, so only one of its values is saved"
 	case d.spec.IsBeingRestored():
-		d.Problem = "it is being restored"
+		d.hold = heldError{d.spec.IsBeingMoved()}
+		d.Problem = d.hold.Error()
 	}
 
 	return d, nil
