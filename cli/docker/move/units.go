@@ -25,7 +25,10 @@ func (m *Move) checkUnits(ctx context.Context, _ *client.Session, p *proposal) (
 		return nil, nil
 	}
 
-	all, err := units.Find(ctx, m.app.AsRoot())
+	// No account may keep a project from moving by not answering. The stop still notices a container that starts again.
+	all, err := units.Find(ctx, m.app.AsRoot(), func(err error) {
+		m.app.TalkOnce("warning: %v\n  If one of them runs Compose in this project, disable it before the move.", err)
+	})
 	if err != nil {
 		return nil, exit.Wrap("ask systemd for its units", err)
 	}
@@ -71,22 +74,37 @@ func describeUnit(u units.Unit) string {
 	for _, c := range u.Calls {
 		commands = with(commands, c.Command)
 	}
-	return u.Name + ": " + strings.Join(commands, ", ")
+	return nameOf(u) + ": " + strings.Join(commands, ", ")
+}
+
+func nameOf(u units.Unit) string {
+	if u.Account == "" {
+		return u.Name
+	}
+	return u.Name + " of " + u.Account
+}
+
+// systemctl quotes a command for the manager of a unit.
+func systemctl(u units.Unit, words ...string) string {
+	if u.Account == "" {
+		return "`" + cmdline.Format("systemctl %s", words) + "`"
+	}
+	return "`" + cmdline.Format("systemctl --user %s", words) + "` as " + u.Account
 }
 
 // foregroundObstacles refuses a unit that ends when the move stops Docker's containers.
 func foregroundObstacles(u units.Unit) []string {
-	restart := "`" + cmdline.Format("systemctl restart %s", u.Name) + "`"
+	restart := systemctl(u, "restart", u.Name)
 	c := u.Foreground()
 	if c == nil && u.AwaitsRestart() {
-		return []string{"the unit " + u.Name + " still runs the command that it had before it was changed\n  Run " + restart + "."}
+		return []string{"the unit " + nameOf(u) + " still runs the command that it had before it was changed\n  Run " + restart + "."}
 	}
 	if c == nil {
 		return nil
 	}
 
 	lines := []string{fmt.Sprintf("the unit %s runs `%s` in the foreground, so it would remove or restart the containers during the move",
-		u.Name, cmdline.Format("docker compose %s", c.Command))}
+		nameOf(u), cmdline.Format("docker compose %s", c.Command))}
 	settings := []string{"[Service]", "Type=oneshot", "RemainAfterExit=yes", "Restart=no"}
 
 	place := cmp.Or(c.Script, "the unit's ExecStart")
@@ -99,7 +117,7 @@ func foregroundObstacles(u units.Unit) []string {
 		settings = append(settings, "ExecStart=", "ExecStart="+strings.ReplaceAll(cmdline.Format("%s", c.Detached()), "%", "%%"))
 	}
 
-	lines = append(lines, "Run `"+cmdline.Format("systemctl edit %s", u.Name)+"`, and add these lines:")
+	lines = append(lines, "Run "+systemctl(u, "edit", u.Name)+", and add these lines:")
 	for _, setting := range settings {
 		lines = append(lines, "  "+setting)
 	}
@@ -107,17 +125,21 @@ func foregroundObstacles(u units.Unit) []string {
 }
 
 // thenReload ends the remedy for a unit that need not be restarted.
-const thenReload = " Then run `systemctl daemon-reload`."
+func thenReload(u units.Unit) string { return " Then run " + systemctl(u, "daemon-reload") + "." }
 
 // bypassObstacle returns the reason why the link would not get a call, or would take it for an operator's, or "".
 func bypassObstacle(u units.Unit, c units.Call, links movedlist.Links) string {
 	switch {
 	case !links.Intercept(c.Words[0]):
 		return fmt.Sprintf("the unit %s calls %s, which does not lead to Colloid, so it could start the project on Docker's old data\n"+
-			"  In %s, call `%s compose` instead."+thenReload, u.Name, c.Words[0], cmp.Or(c.Script, "the unit"), links.Docker())
+			"  In %s, call `%s compose` instead.%s", nameOf(u), c.Words[0], cmp.Or(c.Script, "the unit"), links.Docker(), thenReload(u))
 	case c.Login != "" && !u.IsTimed && (c.EndsContainers() || c.Command == "up"):
+		remedy := "choose the account with User= instead." + thenReload(u)
+		if u.Account != "" { // its manager cannot change the account
+			remedy = "make it a unit of the system, in /etc/systemd/system."
+		}
 		return fmt.Sprintf("the unit %s runs Compose through %s, which hides the unit, so a reboot of this host would stop or deploy the project on all hosts\n"+
-			"  Remove %[2]s from those commands, and choose the account with User= instead."+thenReload, u.Name, c.Login)
+			"  Remove %[2]s from those commands, and %[3]s", nameOf(u), c.Login, remedy)
 	}
 	return ""
 }
@@ -141,6 +163,6 @@ func (m *Move) commandObstacle(ctx context.Context, u units.Unit, c units.Call) 
 	}
 
 	cause, _, _ := strings.Cut(err.Error(), output.Detail)
-	return fmt.Sprintf("the unit %s runs `%s`, which would fail after the move: %s\n  Change or remove that %s line."+thenReload,
-		u.Name, cmdline.Format("%s", c.Words), cause, c.Setting)
+	return fmt.Sprintf("the unit %s runs `%s`, which would fail after the move: %s\n  Change or remove that %s line.%s",
+		nameOf(u), cmdline.Format("%s", c.Words), cause, c.Setting, thenReload(u))
 }

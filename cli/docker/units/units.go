@@ -16,6 +16,7 @@ import (
 // Unit is a service of systemd that runs Docker Compose.
 type Unit struct {
 	Name      string
+	Account   string // whose `systemctl --user` has it, or "" for a unit of the system
 	Directory string // its working directory
 	Calls     []Call
 
@@ -31,32 +32,31 @@ type Unit struct {
 // execSettings are the settings of a service that run a command.
 var execSettings = []string{"ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"}
 
-// Find returns the system's units that run Docker Compose. systemd has resolved their templates and drop-ins. It has not loaded a
-// unit that is neither running nor enabled.
-func Find(ctx context.Context, root *asroot.Runner) ([]Unit, error) {
+// Find returns the units of the system and of its accounts that run Docker Compose. systemd has resolved their templates and drop-ins.
+// It has not loaded a unit that is neither running nor enabled. unseen gets the error for each account that cannot be asked.
+func Find(ctx context.Context, root *asroot.Runner, unseen func(error)) ([]Unit, error) {
 	if !hasSystemd() {
 		return nil, nil
 	}
 
-	properties := append([]string{"Id", "Type", "ActiveState", "SubState", "WantedBy", "RequiredBy", "TriggeredBy", "WorkingDirectory",
-		"Environment", "EnvironmentFiles"}, execSettings...)
-	text, err := root.Output(ctx, "systemctl", "show", "--all", "--property="+strings.Join(properties, ","), "*.service")
+	text, err := root.Output(ctx, append([]string{"systemctl"}, showServices()...)...)
 	if err != nil {
 		return nil, err
 	}
-	return Parse(string(text)), nil
+	return append(Parse(string(text)), ofAccounts(ctx, root, string(text), unseen)...), ctx.Err()
+}
+
+// showServices returns the arguments with which systemctl prints the input of Parse.
+func showServices() []string {
+	properties := append([]string{"Id", "Type", "ActiveState", "SubState", "WantedBy", "RequiredBy", "TriggeredBy", "WorkingDirectory",
+		"Environment", "EnvironmentFiles"}, execSettings...)
+	return []string{"show", "--all", "--property=" + strings.Join(properties, ","), "*.service"}
 }
 
 // Parse returns the units that run Docker Compose, among those in the output of `systemctl show`. It reads the files that they name.
 func Parse(text string) (all []Unit) {
 	for block := range strings.SplitSeq(text, "\n\n") {
-		p := properties{}
-		for line := range strings.Lines(block) {
-			name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "=")
-			p[name] = append(p[name], value)
-		}
-
-		if u := p.unit(); len(u.Calls) > 0 {
+		if u := propertiesIn(block).unit(); len(u.Calls) > 0 {
 			all = append(all, u)
 		}
 	}
@@ -67,6 +67,15 @@ func Parse(text string) (all []Unit) {
 
 // properties has the values of one unit's properties, some of which are repeated.
 type properties map[string][]string
+
+func propertiesIn(block string) properties {
+	p := properties{}
+	for line := range strings.Lines(block) {
+		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "=")
+		p[name] = append(p[name], value)
+	}
+	return p
+}
 
 func (p properties) get(name string) string { return strings.Join(p[name], "") }
 
