@@ -76,19 +76,27 @@ func (a *App) askOnce(format string, arguments ...any) (isYes bool) {
 
 // AskSecret reads a secret from the terminal without an echo, or else from standard input. name is capitalized.
 func (a *App) AskSecret(ctx context.Context, name string) (string, error) {
-	var text []byte
-	var err error
-	if file, ok := a.Input.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-		if state, err := term.GetState(int(file.Fd())); err == nil { // Ctrl-C must not leave the echo off
-			defer context.AfterFunc(ctx, func() { _ = term.Restore(int(file.Fd()), state) })()
-		}
-		fmt.Fprint(a.Errors, name+": ")
-		text, err = term.ReadPassword(int(file.Fd()))
-		fmt.Fprintln(a.Errors)
-	} else {
-		text, err = a.ReadInput("-")
+	file, ok := a.Input.(*os.File)
+	if !ok || !term.IsTerminal(int(file.Fd())) {
+		return a.InputSecret(name)
 	}
 
+	if state, err := term.GetState(int(file.Fd())); err == nil { // Ctrl-C must not leave the echo off
+		defer context.AfterFunc(ctx, func() { _ = term.Restore(int(file.Fd()), state) })()
+	}
+	fmt.Fprint(a.Errors, name+": ")
+	text, err := term.ReadPassword(int(file.Fd()))
+	fmt.Fprintln(a.Errors)
+	return secretIn(name, text, err)
+}
+
+// InputSecret is like AskSecret, but never asks. The secret is all of standard input.
+func (a *App) InputSecret(name string) (string, error) {
+	text, err := a.ReadInput("-")
+	return secretIn(name, text, err)
+}
+
+func secretIn(name string, text []byte, err error) (string, error) {
 	if err != nil {
 		return "", exit.Errorf(exit.Usage, "read the %s: %w", strings.ToLower(name), err)
 	}

@@ -26,7 +26,7 @@ func registryLogin(a *client.App) *cobra.Command {
 	var c consent
 	var user string
 	var tokenHosts []string
-	var noVerify bool
+	var noVerify, fromInput bool
 
 	command := &cobra.Command{
 		Use:   "login REGISTRY --username NAME",
@@ -49,7 +49,7 @@ stay out of the cluster's state. The cluster file gets a reference to the passwo
 				}
 			}
 
-			password, err := a.AskSecret(command.Context(), "Password")
+			password, err := askPassword(command.Context(), a, fromInput)
 			if err != nil {
 				return err
 			}
@@ -76,11 +76,19 @@ stay out of the cluster's state. The cluster file gets a reference to the passwo
 	}
 
 	command.Flags().StringVarP(&user, "username", "u", "", "user name at the registry")
+	command.Flags().BoolVar(&fromInput, "password-stdin", false, "take the password from standard input, also on a terminal")
 	command.Flags().StringArrayVar(&tokenHosts, "token-host", nil, "other `HOST` that issues the registry's tokens; may be repeated")
 	command.Flags().BoolVar(&noVerify, "no-verify", false, "do not try the login, as for a registry that admits only the hosts")
 	_ = command.MarkFlagRequired("username") // the flag exists
 	c.register(command)
 	return command
+}
+
+func askPassword(ctx context.Context, a *client.App, fromInput bool) (string, error) {
+	if fromInput {
+		return a.InputSecret("Password")
+	}
+	return a.AskSecret(ctx, "Password")
 }
 
 // verifyLogin refuses a login with which the hosts could not pull. It passes one that it cannot try, because only the hosts may reach

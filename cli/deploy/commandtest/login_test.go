@@ -28,4 +28,6 @@ func TestLoginWithAWrongPasswordIsRefused(t *testing.T) {
 	l := newLaptop(t)
 	l.RunRemotely(map[string]string{"HOME": l.home}, "wrong\n", "images", "login", "example.com", "-u", "anna", "--dry-run").
 		ExpectError(t, exit.Failed, "refuses this user name and password", "no host was changed")
+	l.RunRemotely(map[string]string{"HOME": l.home}, "wrong\n", "images", "login", "example.com", "-u", "anna", "--password-stdin", "--dry-run").
+		ExpectError(t, exit.Failed, "refuses this user name and password", "no host was changed")
 }
