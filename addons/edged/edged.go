@@ -261,7 +261,8 @@ func (d *daemon) updateTrust() {
 func (d *daemon) isVacated(l listening) bool { return slices.Contains(d.vacated, l.Address.Port()) }
 
 func (d *daemon) listen(l listening) error {
-	if d.servers[l] != nil || !d.started || d.isRefusing || d.isVacated(l) {
+	mayListen := d.started && !d.isRefusing && !d.isVacated(l)
+	if d.servers[l] != nil || !mayListen {
 		return nil
 	}
 

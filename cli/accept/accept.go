@@ -36,7 +36,8 @@ func StopOf(neighbour string) Name { return Name(stopPrefix + neighbour) }
 
 // Covers reports whether a command that knows a name takes another.
 func (n Name) Covers(other Name) bool {
-	return n == other || (n == Stop && strings.HasPrefix(string(other), stopPrefix) && other != stopPrefix)
+	stopsNeighbour := strings.HasPrefix(string(other), stopPrefix) && other != stopPrefix
+	return n == other || (n == Stop && stopsNeighbour)
 }
 
 // The refusals about data.

@@ -167,7 +167,7 @@ func (r *Remote) emptyPiece() []byte {
 
 // Read implements io.Reader. It returns as much as has arrived.
 func (r *Remote) Read(p []byte) (n int, err error) {
-	for n < len(p) && (n == 0 || len(r.rest) > 0 || len(r.pieces) > 0) {
+	for n < len(p) && (n == 0 || r.hasUnread()) {
 		if len(r.rest) == 0 && !r.nextPiece() {
 			return n, cmp.Or(r.err, io.EOF)
 		}
@@ -178,6 +178,8 @@ func (r *Remote) Read(p []byte) (n int, err error) {
 	}
 	return n, nil
 }
+
+func (r *Remote) hasUnread() bool { return len(r.rest) > 0 || len(r.pieces) > 0 }
 
 // nextPiece waits for data, and returns false at the end of the stream.
 func (r *Remote) nextPiece() bool {

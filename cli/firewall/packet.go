@@ -60,7 +60,9 @@ func (r *Rules) droppers(p packet) (all []dropper) {
 
 		w := walk{rules: r, packet: p}
 		last, path := w.through(c, nil)
-		if (last == nil && c.drops) || (last != nil && last.verdict == drop) {
+		dropsByPolicy := last == nil && c.drops
+		dropsByRule := last != nil && last.verdict == drop
+		if dropsByPolicy || dropsByRule {
 			all = append(all, dropper{c, path, last})
 		}
 	}

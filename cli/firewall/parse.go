@@ -231,7 +231,8 @@ func toPorts(list string) func(packet) bool {
 
 			low, lowErr := strconv.Atoi(first)
 			high, highErr := strconv.Atoi(last)
-			return lowErr == nil && highErr == nil && low <= int(p.port.Host) && int(p.port.Host) <= high
+			areNumbers := lowErr == nil && highErr == nil
+			return areNumbers && low <= int(p.port.Host) && int(p.port.Host) <= high
 		})
 	}
 }

@@ -68,7 +68,8 @@ func (p *planner) awaitData(st *Step, v *workload.Volume) error {
 	source, hasSource := st.Sources[v.Name]
 	isPresumedFile := isNew && source.Type == SourceUnseen && source.IsFile
 	isInUse := !isNew && v.AwaitData > 0
-	v.IsFile = v.IsFile || (source.Type == SourceFile && !isInUse) || isPresumedFile
+	isSeenFile := source.Type == SourceFile && !isInUse
+	v.IsFile = v.IsFile || isSeenFile || isPresumedFile
 
 	if !hasSource || st.AwaitsImport {
 		return nil

@@ -156,7 +156,8 @@ const unordered = "0.0.0"
 // without a dot, such as devel, has no order. Neither has 0.0.0, which marks a build without Git's history.
 func isOlder(version, other string) bool {
 	a, b := versionPattern.FindStringSubmatch(version), versionPattern.FindStringSubmatch(other)
-	if a == nil || b == nil || a[1] == unordered || b[1] == unordered {
+	hasOrder := func(match []string) bool { return match != nil && match[1] != unordered }
+	if !hasOrder(a) || !hasOrder(b) {
 		return false
 	}
 

@@ -11,7 +11,8 @@ import (
 // makeEmptyDirectoriesLive gives a project that is about to move from Docker a volume for each read-only directory without files.
 func (f *upFlags) makeEmptyDirectoriesLive(ctx context.Context, a *client.App, project *compose.Project) error {
 	empty := project.EmptyDirectories()
-	leavesDocker := f.files.imports.StartEmpty || f.files.awaitImport || f.files.selfContained || f.files.copiesProject
+	getsOtherData := f.files.awaitImport || f.files.copiesProject
+	leavesDocker := f.files.imports.StartEmpty || f.files.selfContained || getsOtherData
 	if len(empty) == 0 || leavesDocker {
 		return nil
 	}

@@ -156,7 +156,8 @@ func suits(action plan.Action, spec *workload.Spec) bool {
 		return spec.Replicas > 0 || spec.StoppedReplicas > 0
 	case plan.Restart:
 		// A job without replicas, such as a migration after a restore, runs only if it is named.
-		isIdleJob := spec.Job && spec.Replicas == 0 && (spec.StoppedReplicas == 0 || !spec.DockerCompatible)
+		isStoppedContainer := spec.StoppedReplicas > 0 && spec.DockerCompatible
+		isIdleJob := spec.Job && spec.Replicas == 0 && !isStoppedContainer
 		return spec.Schedule == "" && !isIdleJob
 	}
 	return true

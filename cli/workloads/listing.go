@@ -10,7 +10,8 @@ import (
 // listFirstDeploy makes docker answer for a project that root has just deployed for the first time, on a host whose docker is
 // linked. Otherwise `docker compose up`, typed from habit, would start the project a second time.
 func listFirstDeploy(ctx context.Context, a *client.App, project *placedProject) {
-	if len(project.stored) > 0 || !a.Root || ctx.Err() != nil || !hostsetup.IsLinked(a) {
+	isFirstByRoot := len(project.stored) == 0 && a.Root
+	if !isFirstByRoot || ctx.Err() != nil || !hostsetup.IsLinked(a) {
 		return
 	}
 

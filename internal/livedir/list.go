@@ -53,7 +53,8 @@ func (d Directory) Validate() error {
 	}
 
 	isOriginalValid := d.Original == "" || (d.IsReadOnly() && filepath.Dir(d.Original) == filepath.Dir(d.Path))
-	if !workload.ValidHostPath(d.Path) || !workload.ValidVolumeGroup(d.Group) || !workload.ValidName(d.Volume) || !isOriginalValid {
+	areNamesValid := workload.ValidVolumeGroup(d.Group) && workload.ValidName(d.Volume)
+	if !workload.ValidHostPath(d.Path) || !areNamesValid || !isOriginalValid {
 		return fmt.Errorf("%.200q has an invalid path, group or volume", d.Path)
 	}
 	return nil

@@ -68,7 +68,9 @@ func RedundancyOf(status *api.Status) (list []Redundancy) {
 // leaves out.
 func FailsOver(status *api.Status, v api.VolumeStatus) (failsOver, isKnown bool) {
 	c := copiesOf(status, v)
-	return c.failsOver && c.complete > 1 && !c.isTied, c.areComparable(v) && v.State != api.VolumeUnused
+	failsOver = c.failsOver && c.complete > 1 && !c.isTied
+	isKnown = c.areComparable(v) && v.State != api.VolumeUnused
+	return failsOver, isKnown
 }
 
 // RedundancyOfNewVolume describes a volume with default settings, once all hosts have their copies.
@@ -160,6 +162,7 @@ func (c copies) describe(status *api.Status) Redundancy {
 func (c copies) nextStep(status *api.Status) string {
 	hosts := countHosts(status)
 	isBackedUp := len(status.Backups) > 0
+	lacksWitness := c.complete == 2 && !c.isLossy && status.Witness == nil
 	const setUpBackups = "Set up backups with `colloid cluster policy add backup 'destination URL' 'password PHRASE'`."
 
 	switch {
@@ -176,7 +179,7 @@ func (c copies) nextStep(status *api.Status) string {
 	case !c.isLossy && c.wanted == len(status.SyncCells) && c.wanted < min(hosts, workload.ReplicationFactorDefault):
 		return "Some hosts do not accept synchronous volumes. Run `colloid doctor` there, " +
 			"and `colloid cluster policy add mountd 'sync_volumes true' --replace`."
-	case c.complete == 2 && !c.isLossy && status.Witness == nil && !c.isTied:
+	case lacksWitness && !c.isTied:
 		return "For automatic failover, add a witness with `colloid cluster witness set`, or use three hosts."
 	case c.complete == 2 && hosts == 2 && (c.isLossy || isBackedUp):
 		return "For a third copy, run `colloid cells add USER@HOST`."

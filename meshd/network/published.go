@@ -229,7 +229,8 @@ func (c *Controller) markClosingPorts(page []api.WorkloadStatus) {
 
 		// An earlier revision keeps the ports that the stopped one lacks until it has exited.
 		if s := c.service(name); s.hasClusterPorts() {
-			page[i].ClosesPorts = page[i].ClosesPorts || isPublishing || s.spec.Replicas > 0 || len(c.ports.kept[name]) > 0
+			keepsPorts := s.spec.Replicas > 0 || len(c.ports.kept[name]) > 0
+			page[i].ClosesPorts = page[i].ClosesPorts || isPublishing || keepsPorts
 		}
 	}
 }

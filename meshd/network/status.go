@@ -263,9 +263,10 @@ func (c *Controller) describeService(s *service) api.ServiceInfo {
 		info.Addresses = append(info.Addresses, address.String())
 	}
 
+	// edged listens on the port of an edge service itself, and a deleted or stopped workload publishes none.
+	publishes := !s.isForEdges() && !s.isDeleted && s.spec.Replicas > 0
 	for _, port := range s.spec.Ports {
-		// edged listens on the port of an edge service itself, and a deleted or stopped workload publishes none.
-		if port.Host != 0 && !s.isForEdges() && !s.isDeleted && s.spec.Replicas > 0 {
+		if port.Host != 0 && publishes {
 			info.Published = append(info.Published, strings.Join(port.Words(), " "))
 		}
 	}

@@ -13,7 +13,8 @@ import (
 // noOtherHost returns the value of api.WorkloadStatus.NoOtherHost. A drain or a fault of the other hosts does not count, because
 // either ends without a change of the service.
 func (ty *tenancy) noOtherHost(view *workloadView) (reason string) {
-	if view.spec == nil || view.spec.Job || view.spec.EveryCell || len(view.plan.Replicas) == 0 {
+	mayFailOver := view.spec != nil && !view.spec.Job && !view.spec.EveryCell
+	if !mayFailOver || len(view.plan.Replicas) == 0 {
 		return ""
 	}
 

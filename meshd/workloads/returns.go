@@ -40,7 +40,8 @@ func (rt *returns) review() {
 	rt.reset()
 
 	self, cell := rt.host.Self(), rt.cells.get(rt.self)
-	isBack := !self.Booting && !self.Isolated && cell.Trusted && !cell.Closed
+	takesWork := cell.Trusted && !cell.Closed
+	isBack := !self.Booting && !self.Isolated && takesWork
 	if !isBack {
 		return
 	}

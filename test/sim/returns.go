@@ -34,7 +34,8 @@ func (w *World) checkReturn(p wholeProject) {
 		return one.frozen || (one.spec.Project == p.services[0].spec.Project && !w.rests(&one))
 	}
 	home := w.nodes[w.random.IntN(len(w.nodes))]
-	if len(groups) == 0 || w.Failure != nil || !home.Up() || len(home.directories) > 0 || slices.ContainsFunc(w.nodes[0].wanted(), mayBeBusy) {
+	canAttach := len(groups) > 0 && home.Up() && len(home.directories) == 0
+	if !canAttach || w.Failure != nil || slices.ContainsFunc(w.nodes[0].wanted(), mayBeBusy) {
 		return
 	}
 

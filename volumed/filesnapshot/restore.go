@@ -150,7 +150,8 @@ func (b *builder) add(e *volumepb.Entry, fill filler) error {
 // complete sets an entry's metadata, and syncs the entry unless finish will. file is nil for a symlink.
 func (b *builder) complete(parent *os.File, name string, file *os.File, e *volumepb.Entry) error {
 	err := setMetadata(parent, name, file, e)
-	if err != nil || file == nil || kind(e) == unix.S_IFIFO || b.count > syncEachMax {
+	canSync := file != nil && kind(e) != unix.S_IFIFO
+	if err != nil || !canSync || b.count > syncEachMax {
 		return err
 	}
 	return file.Sync()

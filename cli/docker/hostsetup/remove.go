@@ -164,7 +164,8 @@ func (r *removal) checkInUse() (refusals []accept.Refusal, _ error) {
 
 func (r *removal) hasDirectory(d livedir.Directory) bool {
 	isInside := workload.IsWithin(d.Path, filetree.ResolveNew(r.Directory))
-	return r.sourceOf(d.Volume) != "" || slices.Contains(r.Volumes, d.DockerVolume) || (isInside && r.isOwnName(d.Group))
+	isListed := r.sourceOf(d.Volume) != "" || slices.Contains(r.Volumes, d.DockerVolume)
+	return isListed || (isInside && r.isOwnName(d.Group))
 }
 
 // isOwnName reports whether Compose would derive a name for this project, and not for a listed one with a longer name.

@@ -155,9 +155,10 @@ func (m *Move) decide(ctx context.Context, s *client.Session, isSystem bool) (st
 	name, set := m.Project.Spelling, m.set
 	set.stage = m.stage
 	mayAsk := !m.OnlyWarns && state.operator.Role != trust.RoleDeploy
+	hasStepsLeft := m.stage == stageReleased || (m.stage == stageFinished && len(set.unfinished()) > 0)
 
 	switch isMover := m.MayMove && mayAsk; {
-	case isMover && (m.stage == stageReleased || (m.stage == stageFinished && len(set.unfinished()) > 0)):
+	case isMover && hasStepsLeft:
 		set.stage = stageReleased
 		return state, true, nil
 	case m.stage == stageReleased, m.stage == stageFinished:

@@ -27,7 +27,8 @@ func (set *Set) unfinished() (others []*journal) {
 	for _, name := range slices.Sorted(maps.Keys(set.journals.entries)) {
 		j := set.journals.entries[name]
 		isInSet := first.stage == stageReleased && first.journal != nil && j.ID == first.journal.ID
-		if j != first.journal && j.Released && (isInSet || slices.Contains(first.confirmed(), name)) {
+		isIncluded := isInSet || slices.Contains(first.confirmed(), name)
+		if j != first.journal && j.Released && isIncluded {
 			others = append(others, j)
 		}
 	}

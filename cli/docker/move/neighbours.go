@@ -174,7 +174,9 @@ func (set *Set) admit(ctx context.Context, s *client.Session, n neighbour, inven
 
 	// An earlier attempt may have had other files than the labels, or no containers.
 	origin := originOf(n.containers)
-	if entry := set.journals.entry(n.name); entry != nil && entry.Origin != nil && (!entry.Released || len(n.containers) == 0) {
+	entry := set.journals.entry(n.name)
+	hasOrigin := entry != nil && entry.Origin != nil
+	if hasOrigin && (!entry.Released || len(n.containers) == 0) {
 		origin = *entry.Origin
 	}
 

@@ -41,9 +41,12 @@ func stageOf(p, set projectState, j *journal, isListed bool) stage {
 	// Deleting the workloads ends neither the move nor the use of Colloid's volumes. `moved rm` does that.
 	wasDeleted := isListed && j.isReleased() && !p.isHeld()
 
+	// The release of one member releases all that are still held.
+	followsSet := p.isHeld() && set.isReleased(j)
+
 	// A project is listed shortly before its release, so the list counts last.
 	switch {
-	case wasDeleted || p.isReleased(j) || (p.isHeld() && set.isReleased(j)):
+	case wasDeleted || p.isReleased(j) || followsSet:
 		return stageReleased
 	case p.isHeld() || hasOnlyBegun:
 		return stageHeld

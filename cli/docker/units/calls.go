@@ -153,7 +153,8 @@ func (s *shell) follow(program, login string) []Call {
 // readText returns the content of a small text file, and "" for anything else.
 func readText(path string) string {
 	info, err := os.Stat(path)
-	if err != nil || !info.Mode().IsRegular() || info.Size() == 0 || info.Size() > scriptSizeMax {
+	isRegular := err == nil && info.Mode().IsRegular()
+	if !isRegular || info.Size() == 0 || info.Size() > scriptSizeMax {
 		return ""
 	}
 

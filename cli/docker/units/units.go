@@ -131,7 +131,10 @@ func (u Unit) In(project, directory string) Unit {
 }
 
 // IsInUse reports whether the unit runs, or will without an operator.
-func (u Unit) IsInUse() bool { return u.IsActive || u.HasProcess || u.IsWanted || u.IsTimed }
+func (u Unit) IsInUse() bool {
+	runs := u.IsActive || u.HasProcess
+	return runs || u.IsWanted || u.IsTimed
+}
 
 // Foreground returns the call that makes the unit end when the containers stop, or nil. The unit would then take the project down,
 // or start it again.
