@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -25,7 +24,7 @@ const (
 // LinkDirectory returns the directory with the link's key, which serves root's cron jobs and units on a host with moved projects.
 // Root's records lie there too. The jobs thus go on working after the operator has taken ~/.config/colloid off the host.
 func LinkDirectory(getenv func(string) string) string {
-	return filepath.Join(cmp.Or(getenv(paths.EnvironmentDirectory), paths.SystemConfigDirectory), "link")
+	return filepath.Join(paths.ConfigDirectory(getenv), "link")
 }
 
 // LinkKeyFile returns the path of the link's private key.

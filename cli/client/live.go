@@ -1,8 +1,6 @@
 package client
 
 import (
-	"cmp"
-
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/filetree"
@@ -11,7 +9,7 @@ import (
 
 // keepLive keeps a project from taking a read-only directory that is live on this machine for the source of a copy.
 func (a *App) keepLive(project *compose.Project) {
-	directory := cmp.Or(a.Variable(paths.EnvironmentDirectory), paths.SystemConfigDirectory)
+	directory := paths.ConfigDirectory(a.Variable)
 	list, _ := livedir.Read(livedir.ListPath(directory)) // `up` reports a broken list
 
 	project.KeepLive(func(source, volume, _ string) bool {

@@ -326,11 +326,7 @@ func (d *Deployment) Finish(ctx context.Context, s *client.Session, flags WaitFl
 	s.App.Result.Routes = declaredURLs(d.Status, d.Steps)
 	awaitCopies(ctx, s, d.Status, d.Steps)
 
-	w := &waiter{WaitFlags: flags, session: s, keys: keysOfSteps(d.Steps), release: map[string]*workload.Spec{}}
-	for _, st := range d.Steps {
-		w.release[st.Key] = st.Spec
-	}
-
+	w := &waiter{WaitFlags: flags, session: s, keys: keysOfSteps(d.Steps), release: plan.SpecsOf(d.Steps)}
 	err := w.run(ctx)
 	if failure, isFailure := errors.AsType[*exit.Error](err); isFailure && failure.Code == exit.NeedsOperator {
 		failure.Lines = append(failure.Lines, d.waysBack(w.session)...)

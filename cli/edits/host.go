@@ -233,7 +233,7 @@ func (h host) with(f func(*client.Session) error) error {
 
 // pinnedRoot returns zero if the host pins no key.
 func (h host) pinnedRoot() (trust.Key, error) {
-	path := filepath.Join(cmp.Or(h.app.Variable(paths.EnvironmentDirectory), paths.SystemConfigDirectory), trustfile.PolicyName)
+	path := filepath.Join(paths.ConfigDirectory(h.app.Variable), trustfile.PolicyName)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return trust.Key{}, nil

@@ -23,11 +23,8 @@ const (
 	deliveryTimeout = 30 * time.Second
 )
 
-// Values for the restarts argument of Send.
-const (
-	InPlace       = false
-	BeforeRestart = true
-)
+// InPlace is the restarts argument of Send for a caller that keeps the containers.
+const InPlace = false
 
 // Send sends the edits of some workloads, and waits until the running containers have the files. restarts says that the caller then
 // replaces those containers. If no source has changed, Send asks no daemon and reads no source.

@@ -142,6 +142,13 @@ func Contains(outer, inner string) bool {
 	})
 }
 
+// IsSame reports whether two paths exist, and lead to the same file.
+func IsSame(a, b string) bool {
+	first, firstErr := os.Stat(a)
+	second, secondErr := os.Stat(b)
+	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
+}
+
 // Admit returns nil if the project may use a file, or a directory with all that is below it. The reader of a directory
 // must not follow the links in it. A path that does not exist is admitted, and left for its reader to report.
 func (p *Project) Admit(path string) error {

@@ -128,6 +128,15 @@ func FindStep(steps []*Step, name string) *Step {
 	return steps[at]
 }
 
+// SpecsOf returns the specs of some steps, by key.
+func SpecsOf(steps []*Step) map[string]*workload.Spec {
+	specs := map[string]*workload.Spec{}
+	for _, st := range steps {
+		specs[st.Key] = st.Spec
+	}
+	return specs
+}
+
 // IsNewVersion reports whether a step changes a definition or runs a job again. Merely starting a service, also in a new
 // container, does neither.
 func (st *Step) IsNewVersion() bool {

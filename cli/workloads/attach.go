@@ -141,10 +141,7 @@ func (d *directoryChoice) candidates(c *deploy.Change) []live.Candidate {
 		return nil
 	}
 
-	specs := map[string]*workload.Spec{}
-	for _, st := range c.Steps {
-		specs[st.Key] = st.Spec
-	}
+	specs := plan.SpecsOf(c.Steps)
 	return slices.DeleteFunc(live.Candidates(d.project, specs, nil), func(c live.Candidate) bool { return !slices.Contains(names, c.Volume) })
 }
 

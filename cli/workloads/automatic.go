@@ -178,10 +178,7 @@ func (u *automaticUp) hasReleased(key string, spec *workload.Spec) bool {
 
 // selected returns the keys of the deployed services that the command names.
 func (u *automaticUp) selected() []string {
-	return slices.DeleteFunc(keysOfProject(u.stored, u.project.Name), func(key string) bool {
-		name := client.NameOf(key)
-		return u.project.ServiceOf(name) == "" || !isNamed(u.project, name, u.flags.files.compose.Services)
-	})
+	return u.flags.namedKeys(u.stored, u.project)
 }
 
 // start starts the stopped services as they are stored. It waits for the others too, because further units may be ordered after

@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/plan"
+	"colloid.net/internal/workload"
 )
 
 // startStored follows an `up` that has failed. If a refusal that earlier versions lack was among the causes, it starts the deployed version
@@ -54,12 +55,17 @@ func (f *upFlags) stoppedServices(s *client.Session, project *compose.Project) (
 	}
 
 	specs := registers.Specs()
-	keys := slices.DeleteFunc(keysOfProject(specs, project.Name), func(key string) bool {
-		name := client.NameOf(key)
-		return project.ServiceOf(name) == "" || !isNamed(project, name, f.files.compose.Services)
-	})
+	keys := f.namedKeys(specs, project)
 	if !f.files.noDependencies {
 		keys = withStoppedDependencies(s.App, specs, keys, nil)
 	}
 	return slices.DeleteFunc(keys, func(key string) bool { return specs[key].StoppedReplicas == 0 || specs[key].IsBeingRestored() }), nil
+}
+
+// namedKeys returns the keys of those of a project's deployed services that the command names.
+func (f *upFlags) namedKeys(deployed map[string]*workload.Spec, project *compose.Project) []string {
+	return slices.DeleteFunc(keysOfProject(deployed, project.Name), func(key string) bool {
+		name := client.NameOf(key)
+		return project.ServiceOf(name) == "" || !isNamed(project, name, f.files.compose.Services)
+	})
 }

@@ -49,10 +49,9 @@ as "colloid up --wait" does, also for the routes, and has the same exit statuses
 				}
 
 				// Standard output has only the versions. The wait alone decides the exit status.
-				versions := a.Output
-				a.Output = a.Errors
+				restore := redirectOutput(a, a.Errors)
 				err = deploy.AwaitServing(ctx, s, keys, timeout)
-				a.Output = versions
+				restore()
 				_ = show()
 				return err
 			})

@@ -5,6 +5,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -12,14 +13,9 @@ import (
 
 // checkScalars refuses the values that YAML alters, except those that a service among stored already has.
 func checkScalars(a *client.App, project *compose.Project, stored map[string]*workload.Spec) error {
-	keys := map[string]string{}
-	for key := range stored {
-		keys[client.NameOf(key)] = key
-	}
-
 	var problems []string
 	for _, scalar := range project.AlteredScalars() {
-		key := keys[scalar.Workload]
+		key := deploy.KeyOf(stored, scalar.Workload)
 		isDeployed := key != ""
 		if isDeployed && scalar.Variable != "" {
 			var err error

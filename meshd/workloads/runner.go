@@ -186,11 +186,10 @@ type Helper interface {
 
 // HelperHello describes runnerd and its host.
 type HelperHello struct {
-	Software       string
-	Flags          uint32 // schema.FlagProcess, FlagOCI, FlagWasm
-	Capacity       schema.CellCapacity
-	Degradations   []string
-	Alarms         []api.Alarm // shown in status
-	ConnectionTime clock.Instant
-	RefusesEdits   bool // it is of an earlier version
+	Software     string
+	Flags        uint32 // schema.FlagProcess, FlagOCI, FlagWasm
+	Capacity     schema.CellCapacity
+	Degradations []string
+	Alarms       []api.Alarm // shown in status
+	RefusesEdits bool        // it is of an earlier version
 }

@@ -1,7 +1,10 @@
 // Package paths defines where a cell keeps its state, sockets, configuration and binaries.
 package paths
 
-import "path/filepath"
+import (
+	"cmp"
+	"path/filepath"
+)
 
 // Default paths.
 const (
@@ -37,6 +40,11 @@ func DefaultDirectory(root bool, getenv func(string) string) string {
 		return SystemDirectory
 	}
 	return UserDirectory(getenv)
+}
+
+// ConfigDirectory returns the directory of the host's configuration. A cell in $COLLOID_DIR has its own.
+func ConfigDirectory(getenv func(string) string) string {
+	return cmp.Or(getenv(EnvironmentDirectory), SystemConfigDirectory)
 }
 
 // UserDirectory returns the state root of an unprivileged user, "" if the user has no home.

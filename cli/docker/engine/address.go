@@ -47,7 +47,7 @@ func (f Flags) Address(getenv func(string) string) string {
 	return cmp.Or(meta.Endpoints["docker"].Host, "context "+context)
 }
 
-// readJSON leaves document unchanged if the file is missing or invalid. Docker then goes on with its defaults too.
+// readJSON leaves document unchanged if the file is missing or invalid. Docker then uses its defaults too, or does not start.
 func readJSON(path string, document any) {
 	if text, err := os.ReadFile(path); err == nil {
 		_ = json.Unmarshal(text, document)
@@ -75,9 +75,7 @@ func DataDirectory(getenv func(string) string) string {
 	var settings struct {
 		DataRoot string `json:"data-root"`
 	}
-	if text, err := os.ReadFile("/etc/docker/daemon.json"); err == nil {
-		_ = json.Unmarshal(text, &settings) // Docker does not start with such a file
-	}
+	readJSON("/etc/docker/daemon.json", &settings)
 
 	candidates := []string{settings.DataRoot, "/var/lib/docker", "/var/snap/docker/common/var-lib-docker"}
 	if home := getenv("HOME"); home != "" {

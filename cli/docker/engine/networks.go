@@ -15,6 +15,11 @@ type Network struct {
 	Options  map[string]string
 }
 
+// IsPredefined reports whether a network is one of those that every engine has.
+func IsPredefined(network string) bool {
+	return network == "bridge" || network == "host" || network == "none"
+}
+
 // Networks describes some networks, by name. It leaves out those that do not exist.
 func (e *Client) Networks(ctx context.Context, names []string) (map[string]Network, error) {
 	var found []Network

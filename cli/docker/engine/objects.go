@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -127,6 +128,11 @@ func (v Volume) Path() string {
 	}
 	return ""
 }
+
+var anonymousName = regexp.MustCompile(`^[0-9a-f]{64}$`)
+
+// IsAnonymous reports whether Docker has made up the name of a volume.
+func IsAnonymous(volume string) bool { return anonymousName.MatchString(volume) }
 
 // Image is a part of the output of `docker image inspect`.
 type Image struct {

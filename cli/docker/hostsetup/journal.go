@@ -25,7 +25,7 @@ import (
 )
 
 func journalPath(a *client.App) string {
-	return filepath.Join(cmp.Or(a.Variable(paths.EnvironmentDirectory), paths.SystemConfigDirectory), movejournal.Name)
+	return filepath.Join(paths.ConfigDirectory(a.Variable), movejournal.Name)
 }
 
 // ReadJournal decodes the host's journal of unfinished moves into a map by project. It leaves the map alone if there is none.

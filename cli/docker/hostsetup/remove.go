@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -146,7 +145,7 @@ func (r *removal) check(ctx context.Context, s *client.Session) (err error) {
 
 // checkInUse refuses a project that has live directories, or workloads.
 func (r *removal) checkInUse() (refusals []accept.Refusal, _ error) {
-	directories, err := livedir.Read(livedir.ListPath(cmp.Or(r.app.Variable(paths.EnvironmentDirectory), paths.SystemConfigDirectory)))
+	directories, err := livedir.Read(livedir.ListPath(paths.ConfigDirectory(r.app.Variable)))
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "%w", err)
 	}
@@ -231,13 +230,10 @@ func (r *removal) noteEdge() {
 	}
 }
 
-// anonymousName matches the names that Docker makes up for volumes.
-var anonymousName = regexp.MustCompile(`^[0-9a-f]{64}$`)
-
 // warnOfAnonymous names the volumes that Docker Compose finds only through a container. The move has removed the containers.
 func (r *removal) warnOfAnonymous() {
 	for _, name := range r.Volumes {
-		if anonymousName.MatchString(name) {
+		if engine.IsAnonymous(name) {
 			r.app.Talk("warning: a new container of Docker gets an EMPTY volume in place of the anonymous volume %s\n"+
 				"  Before you start the project, give the Compose file an external volume with that name, and mount it in the anonymous one's place.", name)
 		}

@@ -33,7 +33,7 @@ var noticeSignals = strings.Fields("HUP USR1 USR2 WINCH 1 10 12 28")
 // sparing wraps the step of a command in unlessAutomatic, if that command ends containers of a project.
 func sparing(s step, command, signal, project string) step {
 	isNotice := slices.Contains(noticeSignals, strings.TrimPrefix(strings.ToUpper(signal), "SIG"))
-	if slices.Contains([]string{"down", "stop", "kill", "rm"}, command) && !isNotice {
+	if units.EndsContainers(command) && !isNotice {
 		return unlessAutomatic{s, command, project}
 	}
 	return s

@@ -1,7 +1,6 @@
 package link
 
 import (
-	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -19,7 +18,7 @@ import (
 
 // liveDirectories returns this host's live directories. After an error there are none, and so every listed volume is refused.
 func (r *runner) liveDirectories() livedir.List {
-	list, _ := livedir.Read(livedir.ListPath(cmp.Or(r.Variable(paths.EnvironmentDirectory), paths.SystemConfigDirectory)))
+	list, _ := livedir.Read(livedir.ListPath(paths.ConfigDirectory(r.Variable)))
 	return list
 }
 

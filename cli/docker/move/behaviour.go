@@ -13,6 +13,7 @@ import (
 
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 )
@@ -72,7 +73,8 @@ func (s *survey) checkSettings(c engine.Container, image *engine.Image) {
 	}
 
 	for file := range strings.SplitSeq(c.Config.Labels[engine.LabelFiles], ",") {
-		if isLoaded := func(other string) bool { return isSameFile(file, other) }; isSameFile(file, file) && !slices.ContainsFunc(s.project.Files, isLoaded) {
+		isLoaded := func(other string) bool { return filetree.IsSame(file, other) }
+		if exists := filetree.IsSame(file, file); exists && !slices.ContainsFunc(s.project.Files, isLoaded) {
 			s.warn("the settings in %s, which Docker Compose had, and which this command does not name", file)
 		}
 	}

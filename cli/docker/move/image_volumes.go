@@ -2,14 +2,11 @@ package move
 
 import (
 	"path"
-	"regexp"
 	"slices"
 
+	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/plan"
 )
-
-// anonymousName matches the names that Docker makes up for volumes.
-var anonymousName = regexp.MustCompile(`^[0-9a-f]{64}$`)
 
 // declareAnonymousVolumes gives the workloads a volume wherever their containers have an anonymous one that the file does not list.
 // The containers count, and not their images: Compose hands a volume on even if a later image no longer declares it.
@@ -31,7 +28,7 @@ func (s *survey) undeclaredPaths(d *plan.Desired) (paths []string) {
 
 	for _, m := range containers[0].Mounts {
 		target := path.Clean(m.Destination)
-		isAnonymous := m.Type == "volume" && anonymousName.MatchString(m.Name)
+		isAnonymous := m.Type == "volume" && engine.IsAnonymous(m.Name)
 		if isAnonymous && !slices.Contains(d.Mounts, target) && !isKept(d.Spec, target) {
 			paths = append(paths, target)
 		}

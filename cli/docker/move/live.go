@@ -13,7 +13,7 @@ import (
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/live"
-	"colloid.net/internal/workload"
+	"colloid.net/cli/plan"
 )
 
 // A move makes each path that has filled a volume live, or refuses. Otherwise a nightly archive would have the day of the move for ever.
@@ -23,13 +23,8 @@ var errUnlinked = errors.New("docker is not linked to Colloid, and could start a
 
 // checkDirectories refuses the paths that cannot be live, and any others while the cluster has no backups.
 func (m *Move) checkDirectories(ctx context.Context, s *client.Session, p *proposal) (refusals []accept.Refusal, err error) {
-	specs := map[string]*workload.Spec{}
-	for _, st := range p.change.Steps {
-		specs[st.Key] = st.Spec
-	}
-
 	sources := m.listedSources()
-	all := live.Candidates(m.Project, specs, sources)
+	all := live.Candidates(m.Project, plan.SpecsOf(p.change.Steps), sources)
 	lacksLink := live.IsHost(s) && !m.LinkDocker && !movedlist.PlanLinks(m.app.Variable).AreInstalled()
 	for i := range all {
 		c := &all[i]

@@ -321,11 +321,7 @@ func (set *Set) completeHold(ctx context.Context, s *client.Session, steps []*pl
 		return err
 	}
 
-	complete := map[string]*workload.Spec{}
-	for _, st := range steps {
-		complete[st.Key] = st.Spec
-	}
-	if err := deploy.WriteRestoreStep(s, state.registers, complete); err != nil {
+	if err := deploy.WriteRestoreStep(s, state.registers, plan.SpecsOf(steps)); err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {

@@ -98,7 +98,7 @@ func sharedNetworks(containers []engine.Container, names ...string) []string {
 	}
 
 	slices.Sort(names)
-	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return name == "host" || name == "none" || name == "bridge" })
+	return slices.DeleteFunc(slices.Compact(names), engine.IsPredefined)
 }
 
 // followJournal adds the parties of the interrupted attempt that holds a member. Their containers may no longer look active.

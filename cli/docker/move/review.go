@@ -291,11 +291,11 @@ func (set *Set) describeLosses(p setProposal) (lines []string) {
 		lines = append(lines, set.choose("the project is ", "the projects are ")+describeDowntime(p.space.LastPass))
 	}
 
-	own := merge(set, func(m *Move) []string { return m.describeLosses(m.proposal) }, func(line, prefix string) string { return prefix + line })
+	own := merge(set, (*Move).describeLosses, func(line, prefix string) string { return prefix + line })
 	return slices.Concat(lines, set.describeNeighbours(), own)
 }
 
-func (m *Move) describeLosses(proposal) (lines []string) {
+func (m *Move) describeLosses() (lines []string) {
 	_, lines = live.Describe(m.directories)
 	lines = append(lines, "connections from the services to programs on this host, such as a database or a mail server, unless their port is allowed\n"+
 		"  To allow one, run `colloid cluster policy add runnerd 'allow_host_port PORT'`.")

@@ -30,7 +30,7 @@ func (set *Set) stopDocker(ctx context.Context) (time.Time, error) {
 	if err := set.look(ctx); err != nil {
 		return time.Time{}, err
 	}
-	if err := set.each(ctx, func(m *Move, ctx context.Context) error { return m.lookBeforeStop(ctx, planned[m]) }); err != nil {
+	if err := set.each(ctx, func(m *Move, _ context.Context) error { return m.lookBeforeStop(planned[m]) }); err != nil {
 		return time.Time{}, err
 	}
 
@@ -79,7 +79,7 @@ func (set *Set) lookAgain(ctx context.Context) error {
 }
 
 // lookBeforeStop fails unless the plan, which was made with an earlier survey, still holds.
-func (m *Move) lookBeforeStop(_ context.Context, planned *survey) error {
+func (m *Move) lookBeforeStop(planned *survey) error {
 	if err := m.survey.check(); err != nil {
 		return exit.Wrap("look at Docker's data", err)
 	}

@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/compose"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/filetree"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/workload"
@@ -166,19 +167,13 @@ func (s *survey) checkDirectory() {
 	here := s.project.Model().WorkingDir
 	for _, c := range s.own {
 		there := c.Config.Labels[engine.LabelDirectory]
-		if there != "" && !isSameFile(here, there) {
+		if there != "" && !filetree.IsSame(here, there) {
 			s.isElsewhere = true
 			s.refuse("Docker's project %s was started in %s, and not in %s\n"+
 				"  To move that project, run the command in its directory. If yours is another project, give it another name with -p.",
 				s.project.Spelling, there, here)
 		}
 	}
-}
-
-func isSameFile(a, b string) bool {
-	first, firstErr := os.Stat(a)
-	second, secondErr := os.Stat(b)
-	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
 }
 
 // checkServices refuses to leave a part of the project behind, which could no longer reach the rest.

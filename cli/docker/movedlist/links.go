@@ -12,6 +12,7 @@ import (
 
 	"colloid.net/cli/asroot"
 	"colloid.net/cli/docker/engine"
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/safepath"
 )
 
@@ -73,7 +74,7 @@ func (l Links) Docker() string { return l.paths()[0] }
 // Intercept reports whether a unit that names a program reaches one of the links, once they are installed.
 func (l Links) Intercept(program string) bool {
 	isLink := func(path string) bool {
-		return isSameFile(filepath.Dir(path), l.directory) && slices.Contains(l.names, filepath.Base(path))
+		return filetree.IsSame(filepath.Dir(path), l.directory) && slices.Contains(l.names, filepath.Base(path))
 	}
 
 	if !filepath.IsAbs(program) {
@@ -121,11 +122,11 @@ func (l Links) hiding(name string) (programs []string) {
 	isPast := false // a PATH has reached the link's directory
 	for _, path := range engine.PathsOf(name, l.path) {
 		directory := filepath.Dir(path)
-		isPast = isPast || isSameFile(directory, l.directory)
+		isPast = isPast || filetree.IsSame(directory, l.directory)
 
 		// The usual PATH of a login has these directories first, whatever the operator's own has.
 		isUsuallyFirst := l.dpkg != "" && strings.HasPrefix(directory, "/usr/local/")
-		isOwn := isSameFile(path, filepath.Join(l.directory, name))
+		isOwn := filetree.IsSame(path, filepath.Join(l.directory, name))
 		isOtherProgram := !isOwn && !engine.IsLink(path) && isProgram(path)
 		isHiding := isOtherProgram && (!isPast || isUsuallyFirst)
 		if isHiding && !slices.Contains(programs, path) {

@@ -1,5 +1,5 @@
 // Package movedlist keeps a host's list of the projects that have moved from Docker, and the links through which the command
-// docker reaches them. It also finds Docker's own program and engine.
+// docker reaches them.
 package movedlist
 
 import (
@@ -14,6 +14,7 @@ import (
 
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/docker/engine"
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/safepath"
 )
 
@@ -44,7 +45,7 @@ const Current = 3
 // NoteNetworks records the project's networks, and the other projects that some containers of Docker have in them.
 func (p *Project) NoteNetworks(networks []string, containers []engine.Container) {
 	// Docker's own networks stay where they are.
-	p.Networks = slices.DeleteFunc(slices.Clone(networks), func(name string) bool { return name == "bridge" || name == "host" || name == "none" })
+	p.Networks = slices.DeleteFunc(slices.Clone(networks), engine.IsPredefined)
 
 	for _, c := range containers {
 		joins := func(network string) bool {
@@ -202,7 +203,7 @@ func (l List) Project(name string) *Project {
 
 // InDirectory returns the project that was moved in a directory, or nil.
 func (l List) InDirectory(directory string) *Project {
-	return l.find(func(p Project) bool { return isSameFile(p.Directory, directory) })
+	return l.find(func(p Project) bool { return filetree.IsSame(p.Directory, directory) })
 }
 
 // WithVolume returns the project that had a volume of Docker, or nil.
@@ -236,10 +237,4 @@ func (l List) Container(name string) (*Project, *Container) {
 // On returns the projects that have moved from the engine at an address.
 func (l List) On(address string) List {
 	return slices.DeleteFunc(slices.Clone(l), func(p Project) bool { return engine.Canonical(p.Engine) != engine.Canonical(address) })
-}
-
-func isSameFile(a, b string) bool {
-	first, firstErr := os.Stat(a)
-	second, secondErr := os.Stat(b)
-	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
 }

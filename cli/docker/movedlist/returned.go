@@ -1,7 +1,6 @@
 package movedlist
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,7 +17,7 @@ import (
 type Returned map[string]time.Time
 
 func returnedPath(getenv func(string) string) string {
-	return filepath.Join(cmp.Or(getenv(paths.EnvironmentDirectory), paths.SystemConfigDirectory), "detached.json")
+	return filepath.Join(paths.ConfigDirectory(getenv), "detached.json")
 }
 
 // ReadReturned returns this host's record, which is empty if there is no file.

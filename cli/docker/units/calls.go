@@ -11,6 +11,8 @@ import (
 
 	"github.com/mattn/go-shellwords"
 	"github.com/spf13/pflag"
+
+	"colloid.net/cli/filetree"
 )
 
 // Call is a command line of Docker Compose in a unit.
@@ -219,15 +221,15 @@ func (c Call) selects(project, directory string) bool {
 	if c.project != "" {
 		return c.project == project
 	}
-
-	own, ownErr := os.Stat(c.directory)
-	wanted, wantedErr := os.Stat(directory)
-	return ownErr == nil && wantedErr == nil && os.SameFile(own, wanted)
+	return filetree.IsSame(c.directory, directory)
 }
 
 // EndsContainers reports whether the command stops or removes the project.
-func (c Call) EndsContainers() bool {
-	return slices.Contains([]string{"down", "stop", "kill", "rm"}, c.Command)
+func (c Call) EndsContainers() bool { return EndsContainers(c.Command) }
+
+// EndsContainers reports whether a command of Docker or Compose stops or removes containers.
+func EndsContainers(command string) bool {
+	return slices.Contains([]string{"down", "stop", "kill", "rm"}, command)
 }
 
 // staysAttached reports whether the call lasts for as long as the containers run.
