@@ -4,7 +4,7 @@ package main
 var setMutants = []mutant{
 	{
 		name:  "set-ignores-the-neighbours-of-its-members",
-		file:  "cli/docker/move/neighbours.go",
+		file:  "cli/docker/move/gather.go",
 		edits: []edit{{"\t\t\tfollow(m)\n", ""}},
 		suite: suite{"cli/workloads/commandtest", "TestProjectsThatShareNetworksMoveTogether"},
 	},
@@ -22,7 +22,7 @@ var setMutants = []mutant{
 	},
 	{
 		name:  "set-forgets-the-members-of-an-interrupted-move",
-		file:  "cli/docker/move/neighbours.go",
+		file:  "cli/docker/move/gather.go",
 		edits: []edit{{"m.stage != stageHeld || m.journal == nil", "m.stage == stageHeld || m.journal == nil"}},
 		suite: suite{"cli/workloads/commandtest", "TestInterruptedSetIsFoundAndAbandonedAsAWhole"},
 	},

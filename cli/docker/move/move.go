@@ -166,110 +166,6 @@ func (set *Set) takeOver(ctx context.Context, s *client.Session, p setProposal, 
 	return nil
 }
 
-// begin writes the journal and the hold.
-func (set *Set) begin(s *client.Session, change *deploy.Change) error {
-	state, err := set.readState(s)
-	if err != nil {
-		return err
-	}
-
-	for _, m := range set.members {
-		own, err := state.of(m.Project.Name)
-		if err != nil {
-			return err
-		}
-		if err := set.refusal(refusalsOf(own.obstacles(m.Project.Spelling, m.Workloads)...)); err != nil {
-			return err
-		}
-		m.journal = m.nextJournal(own)
-	}
-
-	if err := set.save(); err != nil {
-		return err
-	}
-	for _, m := range set.members {
-		m.stage = stageHeld
-	}
-
-	if err := change.StoreEnvironments(); err != nil {
-		return err
-	}
-	return set.hold(s, state, change.Steps)
-}
-
-// nextJournal returns the project's journal for a new attempt, with all that an unfinished one has left to undo.
-func (m *Move) nextJournal(state projectState) *journal {
-	j := &journal{ID: m.set.attempt.ID, Origin: m.origin(), NeedsEdge: m.proposal.needsEdge}
-	j.Project, j.Directory = m.Project.Spelling, m.Project.Model().WorkingDir
-	if earlier := m.journal; earlier != nil && (state.isHeld() || !earlier.Released) {
-		j.Groups, j.Containers, j.Neighbours = earlier.Groups, earlier.Containers, earlier.Neighbours
-	}
-
-	for _, group := range groupsOf(m.proposal.change.Steps) {
-		j.Groups = with(j.Groups, group)
-	}
-	return j
-}
-
-func groupsOf(steps []*plan.Step) (groups []string) {
-	for _, st := range steps {
-		if len(st.Spec.Volumes) > 0 {
-			groups = with(groups, st.Spec.VolumeGroup(st.Key, 0))
-		}
-	}
-	return groups
-}
-
-// heldSpecs returns versions of the workloads that make the cluster open their volumes, and that take nothing from Docker.
-func heldSpecs(attempt plan.Move, steps []*plan.Step) map[string]*workload.Spec {
-	specs := map[string]*workload.Spec{}
-	for _, st := range steps {
-		spec := attempt.Hold(st.Spec, workload.RestoreReplacing)
-		spec.Ports, spec.VIPs, spec.Ingress, spec.ProxyProtocol = nil, nil, nil, false
-
-		// Stopped workloads, scheduled jobs and waiting dependants would not ask for their volumes.
-		if len(spec.Volumes) > 0 {
-			spec.SetReplicas(max(spec.Replicas, 1), spec.EveryCell)
-			spec.Schedule, spec.TimeZone, spec.DependsOn = "", "", nil
-		}
-		specs[st.Key] = spec
-	}
-	return specs
-}
-
-// hold writes the held workloads, and deletes those of an earlier attempt that the files no longer have. It fails if the
-// workloads have changed since the state was read.
-func (set *Set) hold(s *client.Session, state projectState, steps []*plan.Step) error {
-	wanted, gone := heldSpecs(set.attempt, steps), map[string]*workload.Spec{}
-	for key := range state.specs {
-		if wanted[key] == nil {
-			gone[key] = nil
-		}
-	}
-
-	if err := deploy.WriteRestoreStep(s, state.registers, gone); err != nil {
-		return err
-	}
-	return deploy.WriteRestoreStep(s, state.registers, wanted)
-}
-
-// readOwn returns the set's state, unless another command has touched a workload since this one held it.
-func (set *Set) readOwn(s *client.Session) (projectState, error) {
-	state, err := set.readState(s)
-	if err != nil {
-		return state, err
-	}
-
-	isForeign := func(spec *workload.Spec) bool { return !spec.IsBeingMoved() || spec.Restore.Run != set.attempt.Run }
-	switch {
-	case state.any(isForeign):
-		return state, errTakenOver
-	case len(state.specs) != len(set.workloads()):
-		return state, exit.Errorf(exit.Conflict, "another command has deleted workloads of %s", set)
-	}
-	return state, nil
-}
-
 // copyData takes the set from its hold to the last moment at which Docker can take it back.
 func (set *Set) copyData(ctx context.Context, s *client.Session, steps []*plan.Step, d *deploy.Deployment) error {
 	isInCharge := func() error {
@@ -312,26 +208,6 @@ func (set *Set) copyData(ctx context.Context, s *client.Session, steps []*plan.S
 		return err
 	}
 	return set.completeHold(ctx, s, steps)
-}
-
-// completeHold gives the held workloads their whole specs, and records that the release follows.
-func (set *Set) completeHold(ctx context.Context, s *client.Session, steps []*plan.Step) error {
-	state, err := set.readOwn(s)
-	if err != nil {
-		return err
-	}
-
-	if err := deploy.WriteRestoreStep(s, state.registers, plan.SpecsOf(steps)); err != nil {
-		return err
-	}
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-
-	for _, m := range set.members {
-		m.journal.Released = true
-	}
-	return set.save()
 }
 
 // entry returns the project's entry in this host's list.
@@ -390,31 +266,4 @@ func (set *Set) fail(ctx context.Context, s *client.Session, steps []*plan.Step,
 		return exit.WithLine(cause, fmt.Sprintf("%sMAY BE DOWN: %v%s", outcome, err, remedy))
 	}
 	return exit.WithLine(cause, outcome+"Docker has "+set.choose("it", "them")+" as before"+remedy)
-}
-
-// release lets all workloads of some projects start. An attempt that has released one has completed the data of all.
-func (set *Set) release(s *client.Session, projects []string) error {
-	state, err := readState(s, projects)
-	if err != nil {
-		return err
-	}
-
-	isReleased := set.IsReleased() || state.isReleased(set.first().journal)
-	released := map[string]*workload.Spec{}
-	for key, spec := range state.specs {
-		if !spec.IsBeingMoved() {
-			continue
-		}
-
-		// Only the attempt that has written this phase knows that Docker has not run since.
-		if spec.Restore.Phase != workload.RestoreDone || (!isReleased && spec.Restore.Run != set.attempt.Run) {
-			return errTakenOver
-		}
-		released[key] = spec.Released()
-	}
-
-	if len(released) == 0 && !isReleased {
-		return errTakenOver
-	}
-	return deploy.WriteRestoreStep(s, state.registers, released)
 }
