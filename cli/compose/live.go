@@ -23,7 +23,8 @@ const liveSuffix = "-live"
 func (p *Project) EmptyDirectories() (sources []string) {
 	for _, m := range p.binds() {
 		isCopy := m.ReadOnly && !p.isOnHost(m.Source) && p.dataSourceOf(m.Source) == ""
-		if isCopy && !slices.Contains(sources, m.Source) && hasOnlyDirectories(m.Source) && p.canBeVolume(m.Source) {
+		isNewCopy := isCopy && !slices.Contains(sources, m.Source)
+		if isNewCopy && hasOnlyDirectories(m.Source) && p.canBeVolume(m.Source) {
 			sources = append(sources, m.Source)
 		}
 	}
@@ -46,7 +47,8 @@ func (p *Project) canBeVolume(source string) bool {
 		hasReplicas := config.GetScale() > 1 || orZero(config.Deploy).Mode == "global"
 		for _, m := range config.Volumes {
 			other := filepath.Clean(m.Source)
-			if m.Type == types.VolumeTypeBind && isWithin(source, other) && (hasReplicas || other != source) {
+			coversSource := m.Type == types.VolumeTypeBind && isWithin(source, other)
+			if coversSource && (hasReplicas || other != source) {
 				return false
 			}
 		}
