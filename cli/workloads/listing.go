@@ -2,17 +2,20 @@ package workloads
 
 import (
 	"context"
+	"errors"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/docker/hostsetup"
+	"colloid.net/cli/exit"
 )
 
 // listFirstDeploy makes docker answer for a project that root has just deployed for the first time, on a host whose docker is
-// linked. Otherwise `docker compose up`, typed from habit, would start the project a second time.
-func listFirstDeploy(ctx context.Context, a *client.App, project *placedProject) {
+// linked. Otherwise `docker compose up`, typed from habit, would start the project a second time. It adds a failure to the outcome of
+// the deploy.
+func listFirstDeploy(ctx context.Context, a *client.App, project *placedProject, outcome error) error {
 	isFirstByRoot := len(project.stored) == 0 && a.Root
 	if !isFirstByRoot || ctx.Err() != nil || !hostsetup.IsLinked(a) {
-		return
+		return outcome
 	}
 
 	err := a.With(func(s *client.Session) error {
@@ -28,7 +31,15 @@ func listFirstDeploy(ctx context.Context, a *client.App, project *placedProject)
 		}
 		return hostsetup.EnsureListed(ctx, s, project.Project)
 	})
-	if err != nil {
+
+	switch {
+	case err == nil:
+	case !errors.Is(err, hostsetup.ErrKeyless):
 		a.Talk("note: docker commands for %s still go to Docker: %v", project.Spelling, err)
+	case outcome == nil:
+		return exit.WithLine(err, project.Spelling+" is deployed")
+	default:
+		return exit.WithLine(outcome, err.Error())
 	}
+	return outcome
 }

@@ -163,7 +163,7 @@ func (f *upFlags) deploy(ctx context.Context, a *client.App, project *compose.Pr
 	err = f.apply(ctx, a, f.files, placed, all)
 	resumeEdits()
 	if !f.DryRun {
-		listFirstDeploy(ctx, a, placed)
+		err = listFirstDeploy(ctx, a, placed, err)
 	}
 
 	isDetached := f.detach || f.noStart || !f.Wait.LikeCompose || f.DryRun || f.Format == client.FormatJSON

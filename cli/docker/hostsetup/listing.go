@@ -17,8 +17,11 @@ func IsLinked(a *client.App) bool {
 	return hasSystemCell(a) && movedlist.PlanLinks(a.Variable).AreInstalled()
 }
 
+// ErrKeyless is the cause of an EnsureListed that has listed the project, but has not given root's jobs their rights.
+var ErrKeyless = errors.New("root's cron jobs and units cannot manage the project yet")
+
 // EnsureListed makes docker on this host answer for a deployed project, so that Docker cannot start that project a second time.
-// It fails as CheckListable does.
+// It fails as CheckListable does, or with ErrKeyless.
 func EnsureListed(ctx context.Context, s *client.Session, project *compose.Project) error {
 	entry, err := entryToAdd(ctx, s, project)
 	if entry == nil {
@@ -31,15 +34,18 @@ func EnsureListed(ctx context.Context, s *client.Session, project *compose.Proje
 	}
 	a.Talk("docker commands for %s on this host now go to Colloid", entry.Name)
 
-	// The project is safe from Docker in any case, and `colloid status` goes on naming a key that lacks it.
+	// The list comes first, so that the project is safe from Docker in any case. `colloid status` goes on naming a key that lacks it.
 	registers, err := s.ReadAll()
 	if err == nil {
 		err = GrantKeys(ctx, a, specsOf(registers, entry.Name))
 	}
-	if err != nil {
-		a.Talk("warning: %v", err)
+	if err == nil {
+		return nil
 	}
-	return nil
+
+	// The cause's exit status may say that nothing has changed.
+	const remedy = "\n  Run the commands above, if there are any. Otherwise remove the cause, and run `colloid moved update` here as an admin."
+	return &exit.Error{Code: exit.Failed, Lines: []string{err.Error(), ErrKeyless.Error() + remedy}, Cause: ErrKeyless}
 }
 
 // CheckListable returns an error unless a project is on this host's list, or may be added to it. It changes nothing.
