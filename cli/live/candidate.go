@@ -340,14 +340,15 @@ func IsHost(s *client.Session) bool {
 
 // Possible returns those candidates that are not live, but could be, as far as an ordinary user of a host can tell.
 func Possible(a *client.App, all []Candidate) []Candidate {
+	table, _ := hostaccess.LocalMounts() // root reports a table that cannot be read
+	return slices.DeleteFunc(Unlisted(a, all), func(c Candidate) bool { return c.Obstacle != nil || checkMounts(table, c.Path) != nil })
+}
+
+// Unlisted returns those candidates whose path and volume no live directory has. CheckSource and CheckPlaces have the rules for the others.
+func Unlisted(a *client.App, all []Candidate) []Candidate {
 	list, err := Read(a)
 	if err != nil {
 		return nil
 	}
-
-	table, _ := hostaccess.LocalMounts() // root reports a table that cannot be read
-	return slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool {
-		isTaken := list.Overlapping(c.Path) != nil || list.WithVolume(c.Volume) != nil
-		return c.Obstacle != nil || isTaken || checkMounts(table, c.Path) != nil
-	})
+	return slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool { return list.Overlapping(c.Path) != nil || list.WithVolume(c.Volume) != nil })
 }

@@ -45,7 +45,7 @@ type directoryChoice struct {
 	imports volumes.Import
 
 	isMade bool
-	chosen []live.Candidate
+	chosen []live.Candidate // none has an obstacle
 }
 
 // watchDirectories has a deployment make the choice once it has a plan, and before its first change.
@@ -78,8 +78,8 @@ func (d *directoryChoice) make(ctx context.Context, c *deploy.Change) error {
 	if err != nil {
 		return err
 	}
-	if len(refusals) == 0 {
-		refusals, err = d.choose(ctx, c)
+	if fills := d.undecided(c); len(refusals) == 0 && len(fills) > 0 && live.IsHost(d.session) {
+		refusals, err = d.choose(ctx, d.candidates(c, fills))
 	}
 	if err != nil {
 		return err
@@ -96,53 +96,80 @@ func (d *directoryChoice) make(ctx context.Context, c *deploy.Change) error {
 }
 
 // choose sets chosen. It returns the refusals that the choice leaves.
-func (d *directoryChoice) choose(ctx context.Context, c *deploy.Change) (refusals []accept.Refusal, err error) {
+func (d *directoryChoice) choose(ctx context.Context, all []live.Candidate) (refusals []accept.Refusal, err error) {
 	a := d.session.App
-	all := d.candidates(c)
 	if !d.flag.value {
-		all = live.Possible(a, all)
-	}
-	if len(all) == 0 {
-		return nil, nil
+		all = live.Unlisted(a, all)
 	}
 
+	possible := live.Possible(a, all)
 	isDeclined := d.flag.isSet() || a.Accepted.Has(accept.StaleDirectory)
+	lacksChoice := false
+
 	switch {
 	case d.flag.value:
 	case isDeclined:
 		return nil, nil
+	case len(possible) == 0:
 	case a.Dialect == client.DialectCompose: // Docker shares the directory, and its command has no such flag
 	case !a.IsInteractive():
-		return d.refuseScript(ctx, all)
-	case !askToAttach(a, all):
-		return nil, nil
+		lacksChoice = true
+	case !askToAttach(a, possible): // the question has not named the others
+		all = slices.DeleteFunc(all, func(c live.Candidate) bool {
+			return slices.ContainsFunc(possible, func(named live.Candidate) bool { return named.Volume == c.Volume })
+		})
 	}
 
-	d.chosen, err = live.Examine(ctx, d.session, d.project, all, live.AttachOptions{})
-	for _, directory := range d.chosen {
+	all, err = live.Examine(ctx, d.session, d.project, all, live.AttachOptions{})
+	for _, directory := range all {
 		if directory.Obstacle != nil {
 			refusals = append(refusals, directory.Refusal())
+		} else {
+			d.chosen = append(d.chosen, directory)
 		}
+	}
+
+	if lacksChoice && len(d.chosen) > 0 {
+		refusals = append(refusals, refuseScript(d.chosen))
 	}
 	return refusals, err
 }
 
-// candidates returns the directories that the choice is about: those of new volumes, or with --attach all that are not live.
-func (d *directoryChoice) candidates(c *deploy.Change) []live.Candidate {
-	var names []string
+// undecided returns the fills that the choice is about, by volume: those of new volumes, or with --attach all that are not live.
+func (d *directoryChoice) undecided(c *deploy.Change) map[string]*plan.Fill {
+	fills := map[string]*plan.Fill{}
 	for _, fill := range c.Fills {
-		isFirst := fill.IsNew && d.isFilledHere(c, fill.Source)
+		// A volume that nothing has used stays new. Only the deploy that creates its service may refuse it.
+		createsUser := slices.ContainsFunc(c.Steps, func(st *plan.Step) bool {
+			return st.Result == plan.Created && slices.Contains(fill.Workloads, st.Key)
+		})
+		isDue := fill.IsUsed || (fillsLater(fill) && createsUser)
+
+		isFirst := fill.IsNew && isDue && d.isFilledHere(c, fill.Source)
 		isLacking := d.flag.value && !live.IsAttached(d.session.App, fill.Source.Directory, fill.Source.Volume)
-		if (isFirst && fill.IsUsed) || isLacking {
-			names = append(names, fill.Source.Volume)
+		if isFirst || isLacking {
+			fills[fill.Source.Volume] = fill
 		}
 	}
-	if len(names) == 0 || !live.IsHost(d.session) {
-		return nil
-	}
+	return fills
+}
 
+// fillsLater reports whether a new volume gets its files only from a later command, which may not attach its directory.
+func fillsLater(fill *plan.Fill) bool { return fill.IsNew && fill.IsAwaited && !fill.IsUsed }
+
+var errUnused = errors.New("this command starts no service that uses it, so its volume is not filled yet\n" +
+	"  If you have added --no-start or a scale of 0, leave that out.")
+
+// candidates returns the directories of some fills.
+func (d *directoryChoice) candidates(c *deploy.Change, fills map[string]*plan.Fill) []live.Candidate {
 	specs := plan.SpecsOf(c.Steps)
-	return slices.DeleteFunc(live.Candidates(d.project, specs, nil), func(c live.Candidate) bool { return !slices.Contains(names, c.Volume) })
+	all := slices.DeleteFunc(live.Candidates(d.project, specs, nil), func(c live.Candidate) bool { return fills[c.Volume] == nil })
+	for i, directory := range all {
+		if directory.Obstacle == nil && fillsLater(fills[directory.Volume]) {
+			all[i].Obstacle = errUnused
+		}
+	}
+	return all
 }
 
 // isFilledHere reports false for an absolute path whose volume gets other files than those that this machine has there.
@@ -171,17 +198,11 @@ func (d *directoryChoice) attachable(filled []*volumes.Fill) (names []string) {
 	return names
 }
 
-// refuseScript returns a refusal if the command could attach a directory. An account without sudo cannot.
-func (d *directoryChoice) refuseScript(ctx context.Context, all []live.Candidate) ([]accept.Refusal, error) {
-	all, err := live.Examine(ctx, d.session, d.project, all, live.AttachOptions{})
-	all = slices.DeleteFunc(all, func(c live.Candidate) bool { return c.Obstacle != nil })
-	if err != nil || len(all) == 0 {
-		return nil, err
-	}
-
-	return []accept.Refusal{{Name: accept.StaleDirectory, Message: "a script must choose whether this host shares " + namesOfDirectories(all) + " with the services\n" +
+// refuseScript returns the refusal for a script that could attach some directories, and has not said whether it wants to.
+func refuseScript(all []live.Candidate) accept.Refusal {
+	return accept.Refusal{Name: accept.StaleDirectory, Message: "a script must choose whether this host shares " + namesOfDirectories(all) + " with the services\n" +
 		"  With --attach, the directory has the current data, as under Docker. Deleting its files then deletes the data.\n" +
-		"  With --attach=false, it keeps today's files, and a backup of that path gets no new data."}}, nil
+		"  With --attach=false, it keeps today's files, and a backup of that path gets no new data."}
 }
 
 func askToAttach(a *client.App, all []live.Candidate) bool {
@@ -215,12 +236,12 @@ func (d *directoryChoice) finish(ctx context.Context, deployment *deploy.Deploym
 		status, err := d.session.Status()
 		isPending := func(c live.Candidate) bool {
 			v := plan.FindVolume(status, c.Group)
-			return c.Obstacle == nil && (v == nil || v.Owner == "")
+			return v == nil || v.Owner == ""
 		}
 		return err == nil && (outcome != nil || !slices.ContainsFunc(d.chosen, isPending)), err
 	}))
 	if err == nil || errors.Is(err, client.ErrTimeout) {
-		err = live.AttachAll(ctx, d.session, d.project, d.chosen, live.AttachOptions{Recalls: outcome == nil})
+		err = live.AttachAll(ctx, d.session, d.project, d.chosen, live.AttachOptions{})
 	}
 
 	const remedy = "the project is deployed, but not all of its directories are live\n  Remove the cause, and run `colloid volumes attach`."
