@@ -37,8 +37,6 @@ type AttachOptions struct {
 	Force, FollowsLinks bool // the flags of `colloid volumes attach`
 	// IsMoving is set while Docker still has the project. Its containers will be gone, and docker linked, before the change.
 	IsMoving bool
-	// Recalls is set if Recall follows, so that a project on another host is no news.
-	Recalls bool
 }
 
 func attachCommand(a *client.App) *cobra.Command {
@@ -52,7 +50,8 @@ under Docker. Without DIR, the command attaches every directory that can be live
 includes the directories of Docker's volumes, which become read-only. A hidden path outside the project, one in
 /var/lib, and one that is reached through a symbolic link need DIR.
 
-Run the command on a host of the cluster. It needs root or sudo, and the project keeps running.
+Run the command on a host of the cluster. It needs root or sudo. A project on this host keeps running. If the project
+runs on another host, the command brings it here, which restarts its services. On a terminal, it asks first.
 
 The command moves the present directory to before-colloid/DIR, or to DIR.before-colloid outside the project, and
 deletes nothing. Whenever this host lacks the volume, as after a failover, the directory refuses everyone.
@@ -101,6 +100,10 @@ func attachNamed(ctx context.Context, s *client.Session, project *compose.Projec
 			project.Spelling, append(names, "a directory")[0])
 	}
 
+	if err := confirmRecall(s, project.Name, all); err != nil {
+		return err
+	}
+
 	// Without a name, a directory that can never be live is no failure, unless all are such.
 	hasPossible := slices.ContainsFunc(all, func(c Candidate) bool { return c.Obstacle == nil })
 	var failures []string
@@ -118,7 +121,10 @@ func attachNamed(ctx context.Context, s *client.Session, project *compose.Projec
 			failures = append(failures, err.Error())
 		}
 	}
-	return failureOf(failures)
+	if len(failures) > 0 {
+		return failureOf(failures)
+	}
+	return Recall(ctx, s, project.Name)
 }
 
 // named returns the candidate for a path that the operator has typed, and has so agreed to.
@@ -176,7 +182,8 @@ func AttachAll(ctx context.Context, s *client.Session, project *compose.Project,
 	return failureOf(failures)
 }
 
-// Attach makes one directory live, and waits until it has its volume. It can be repeated.
+// Attach makes one directory live, and waits until it has its volume, unless that is on another host. Recall must therefore follow.
+// Attach can be repeated.
 func Attach(ctx context.Context, s *client.Session, project *compose.Project, c Candidate, o AttachOptions) error {
 	if c.Obstacle != nil {
 		return exit.Errorf(exit.Failed, "%s cannot be live: %w", c.Name, c.Obstacle)
@@ -231,7 +238,7 @@ func Attach(ctx context.Context, s *client.Session, project *compose.Project, c 
 		s.App.Talk("the previous %s is kept in %s", c.Name, done.Original)
 	}
 	s.App.TalkOnce("note: a backup of a parent directory with --one-file-system skips the data in a live directory")
-	return awaitVolume(ctx, s, c, cell, o)
+	return awaitVolume(ctx, s, c, cell)
 }
 
 // mayHaveOwnFiles reports false if a path is missing, empty or already live.
@@ -247,7 +254,7 @@ func IsEmpty(path string) bool {
 }
 
 // awaitVolume reports the state of a directory that has just been attached.
-func awaitVolume(ctx context.Context, s *client.Session, c Candidate, cell string, o AttachOptions) error {
+func awaitVolume(ctx context.Context, s *client.Session, c Candidate, cell string) error {
 	err := s.Await(ctx, client.Within(mountTimeout, func() (bool, error) {
 		table, err := hostaccess.LocalMounts()
 		if err != nil {
@@ -272,11 +279,7 @@ func awaitVolume(ctx context.Context, s *client.Session, c Candidate, cell strin
 			return false, nil
 		}
 
-		s.App.Data("%s is attached", c.Name)
-		if !o.Recalls {
-			s.App.TalkOnce("warning: the directory is locked, because the project runs on %s\n"+
-				"  To bring the project here, run `colloid cluster rebalance`.", client.CellName(status, v.Owner))
-		}
+		s.App.Data("%s is attached, and is locked while the project runs on %s", c.Name, client.CellName(status, v.Owner))
 		return true, nil
 	}))
 	if errors.Is(err, client.ErrTimeout) {

@@ -68,6 +68,46 @@ func Recall(ctx context.Context, s *client.Session, project string) error {
 		"  See `colloid status`, let all its services run here, and run `colloid cluster rebalance`.", project, cause, strings.Join(groups, ", "))
 }
 
+// DescribeRecall returns the line of a plan for the Recall that follows once some candidates are attached, or "" if the project stays.
+func DescribeRecall(s *client.Session, project string, all []Candidate) (string, error) {
+	cell, _, err := s.LocalCell()
+	if err != nil {
+		return "", err
+	}
+	status, err := s.Status()
+	if err != nil {
+		return "", err
+	}
+
+	for i, v := range status.Volumes {
+		getsDirectory := slices.ContainsFunc(all, func(c Candidate) bool { return c.Group == v.Name && c.Obstacle == nil })
+		if getsDirectory && v.Owner != "" {
+			status.Volumes[i].AttachedTo = append(v.AttachedTo, cell)
+		}
+	}
+
+	// A stopped volume comes here by itself.
+	status.Volumes = slices.DeleteFunc(status.Volumes, func(v api.VolumeStatus) bool { return v.State == api.VolumeStopped })
+	if len(groupsAway(status, project, cell)) == 0 {
+		return "", nil
+	}
+	return "bring " + project + " to this host, which restarts its services", nil
+}
+
+// confirmRecall says that attaching some candidates restarts the services, if it does. On a terminal, the operator may decline.
+func confirmRecall(s *client.Session, project string, all []Candidate) error {
+	line, err := DescribeRecall(s, project, all)
+	if line == "" {
+		return err
+	}
+
+	s.App.Talk("the project runs on another host, so this command will %s", line)
+	if s.App.IsInteractive() && s.App.Ask("Continue? [y/N]") != client.Yes {
+		return exit.Errorf(exit.Failed, "nothing was changed")
+	}
+	return nil
+}
+
 // groupsAway returns the volumes of a project that have a live directory on a cell, and whose owner has none.
 func groupsAway(status *api.Status, project, cell string) (groups []string) {
 	isMember := func(key string) bool {

@@ -29,7 +29,8 @@ func UpdateMovedCommand(a *client.App) *cobra.Command {
 		Long: `Links docker to Colloid, and gives that link its key. For each project that an earlier version has moved, it also makes the
 directories and Docker's volumes live, and has this host send the edits of read-only copies. A read-only absolute path
 becomes such a copy. Only a service with such a path is deployed again, from its Compose file. A service whose volume of
-Docker becomes live is stopped and started once, unless the host has rebooted since the upgrade.
+Docker becomes live is stopped and started once, unless the host has rebooted since the upgrade. A project that runs on
+another host is brought to its live directories, which restarts its services.
 
 Run the command on the Docker host, as an admin with root or sudo. It shows a plan and asks first, and you can repeat it.
 If a project needs -f or --env-file, run the command with those flags in the project's directory. It then updates only that project.`,

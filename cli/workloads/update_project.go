@@ -29,6 +29,7 @@ type olderProject struct {
 	adopters    []string // the workloads with a read-only absolute path that is a volume, and becomes a copy
 	adopted     []string // those paths
 	directories []live.Candidate
+	recall      string // see live.DescribeRecall
 }
 
 // load reads the Compose files anew. Converting a project changes it.
@@ -85,6 +86,10 @@ func (p *olderProject) examine(ctx context.Context, s *client.Session) (err erro
 
 	p.directories, err = live.LackingOnceLinked(ctx, s, p.project, p.force)
 	p.directories = slices.DeleteFunc(p.directories, func(c live.Candidate) bool { return slices.Contains(volumes, c.Volume) })
+	if err != nil {
+		return err
+	}
+	p.recall, err = live.DescribeRecall(s, p.project.Name, p.directories)
 	if err != nil {
 		return err
 	}
@@ -156,6 +161,12 @@ func (p *olderProject) describe() []string {
 	if keys := p.remounted(); len(keys) > 0 {
 		lines = append(lines, "stop and start "+namesOf(keys)+", whose volumes the earlier version has mounted")
 	}
+	if keys := p.leftStopped(); len(keys) > 0 {
+		lines = append(lines, "start "+namesOf(keys)+", which an interrupted update has stopped")
+	}
+	if p.recall != "" {
+		lines = append(lines, p.recall)
+	}
 	return lines
 }
 
@@ -170,19 +181,49 @@ func (p *olderProject) remounted() (keys []string) {
 	return keys
 }
 
-// attach makes the directories live. The services that it stops run again whatever happens.
+// leftStopped returns the keys of the workloads that a killed update has stopped, and that nobody has started or taken down since.
+func (p *olderProject) leftStopped() []string {
+	return slices.DeleteFunc(slices.Clone(p.entry.Stopped), func(key string) bool {
+		spec := p.specs[key]
+		return spec == nil || spec.Replicas > 0 || spec.Down
+	})
+}
+
+// act stops or starts some workloads.
+func (p *olderProject) act(ctx context.Context, command string, keys []string) error {
+	if len(keys) == 0 {
+		return nil
+	}
+
+	// Unlike a key, a name after --project-name would mean a service.
+	return p.app.Run(ctx, append([]string{command, "--project-name", p.entry.Name}, keys...)...)
+}
+
+// startStopped starts the workloads that the list has as stopped, and then takes them off it.
+func (p *olderProject) startStopped(ctx context.Context) error {
+	if err := p.act(ctx, "start", p.entry.Stopped); err != nil {
+		return err
+	}
+
+	p.entry.Stopped = nil
+	return hostsetup.Store(ctx, p.app, p.entry)
+}
+
+// attach makes the directories live. The services that it stops run again whatever happens: if it is killed, the next update starts them.
 func (p *olderProject) attach(ctx context.Context, s *client.Session) (err error) {
 	defer p.app.HandlesInterrupt.Store(p.app.HandlesInterrupt.Swap(true))
 	lasting := context.WithoutCancel(ctx)
 
-	// Unlike a key, a name after --project-name would mean a service.
-	if keys := p.remounted(); len(keys) > 0 {
-		targets := append([]string{"--project-name", p.entry.Name}, keys...)
-		defer func() { err = errors.Join(err, p.app.Run(lasting, append([]string{"start"}, targets...)...)) }()
-
-		if err := p.app.Run(ctx, append([]string{"stop"}, targets...)...); err != nil {
+	// The cluster cannot tell these from the services that the operator has stopped.
+	p.entry.Stopped = append(p.leftStopped(), p.remounted()...)
+	if len(p.entry.Stopped) > 0 {
+		if err := hostsetup.Store(ctx, p.app, p.entry); err != nil {
 			return err
 		}
+		defer func() { err = errors.Join(err, p.startStopped(lasting)) }()
+	}
+	if err := p.act(ctx, "stop", p.remounted()); err != nil {
+		return err
 	}
 
 	// A directory that Unmount has removed must return even after a failure.
@@ -205,6 +246,10 @@ func (p *olderProject) update(ctx context.Context, s *client.Session) error {
 	}
 	if err := RecordCopies(ctx, p.app, project); err != nil {
 		return exit.Wrap("record the copies of "+p.entry.Name, err)
+	}
+
+	if err := live.Recall(ctx, s, p.project.Name); err != nil {
+		return err
 	}
 
 	p.entry.Sources, err = live.Sources(ctx, s, p.project)

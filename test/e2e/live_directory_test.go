@@ -338,6 +338,13 @@ func TestArchivesOfALiveDirectoryAreCurrentOrFail(t *testing.T) {
 		f.bringBack()
 	})
 
+	f.event("attach while the project is away", func() {
+		f.shell("colloid cells drain host1")
+		f.awaitLocked()
+		f.shell("colloid cells uncordon host1")
+		f.shell(attach+"&& test -f data/records'", "which restarts its services", "bringing notes to this host")
+	})
+
 	f.event("planned reboot", func() { f.shell("colloid cells reboot host1 --yes", "returning the projects") })
 
 	f.jobs.Stop()

@@ -151,7 +151,11 @@ func Add(ctx context.Context, a *client.App, p movedlist.Project) error {
 	for _, path := range a.AllowedPaths(p.Directory) {
 		p.Allowed = with(p.Allowed, path)
 	}
+	return Store(ctx, a, p)
+}
 
+// Store is like Add, but leaves the entry as it is. One of an earlier format thus still asks for `colloid moved update`.
+func Store(ctx context.Context, a *client.App, p movedlist.Project) error {
 	if writesList(a) {
 		return exit.Wrap("list the project", movedlist.Add(a.Variable, p))
 	}

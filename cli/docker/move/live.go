@@ -88,7 +88,7 @@ func (m *Move) attachDirectories(ctx context.Context) error {
 				continue
 			}
 
-			err := live.Attach(ctx, s, m.Project, c, live.AttachOptions{Recalls: true})
+			err := live.Attach(ctx, s, m.Project, c, live.AttachOptions{})
 			if err != nil && acceptsFailure {
 				stale = append(stale, c.Volume)
 			} else if err != nil {

@@ -35,6 +35,9 @@ type Project struct {
 	// LeftBehind has the projects of Docker that may still join those networks there.
 	LeftBehind []string `json:"left_behind,omitempty"`
 
+	// Stopped has the keys of the workloads that `colloid moved update` has stopped, and must start again.
+	Stopped []string `json:"stopped,omitempty"`
+
 	// Format is Current, or 0 if a version without the link's key has listed the project.
 	Format int `json:"format,omitempty"`
 }
