@@ -181,7 +181,7 @@ func (p *olderProject) remounted() (keys []string) {
 	return keys
 }
 
-// leftStopped returns the keys of the workloads that a killed update has stopped, and that nobody has started or taken down since.
+// leftStopped returns the keys of the workloads that a killed update has stopped, and that are still only stopped.
 func (p *olderProject) leftStopped() []string {
 	return slices.DeleteFunc(slices.Clone(p.entry.Stopped), func(key string) bool {
 		spec := p.specs[key]
@@ -209,7 +209,7 @@ func (p *olderProject) startStopped(ctx context.Context) error {
 	return hostsetup.Store(ctx, p.app, p.entry)
 }
 
-// attach makes the directories live. The services that it stops run again whatever happens: if it is killed, the next update starts them.
+// attach makes the directories live. The services that it stops run again after any failure. If it is killed, the next update starts them.
 func (p *olderProject) attach(ctx context.Context, s *client.Session) (err error) {
 	defer p.app.HandlesInterrupt.Store(p.app.HandlesInterrupt.Swap(true))
 	lasting := context.WithoutCancel(ctx)

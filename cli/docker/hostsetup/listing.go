@@ -44,7 +44,8 @@ func EnsureListed(ctx context.Context, s *client.Session, project *compose.Proje
 	}
 
 	// The cause's exit status may say that nothing has changed.
-	const remedy = "\n  Run the commands above, if there are any. Otherwise remove the cause, and run `colloid moved update` here as an admin."
+	const remedy = "\n  Run the commands above, if there are any. Otherwise remove the cause, and run `colloid moved update` here as an admin." +
+		"\n  Then repeat your command."
 	return &exit.Error{Code: exit.Failed, Lines: []string{err.Error(), ErrKeyless.Error() + remedy}, Cause: ErrKeyless}
 }
 
