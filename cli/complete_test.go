@@ -33,3 +33,17 @@ func TestArgumentCompletion(t *testing.T) {
 		}
 	}
 }
+
+func TestFlagCompletion(t *testing.T) {
+	for line, want := range map[string][]string{
+		"__complete status -o":           {"text", "json", ":4"},
+		"__completeNoDesc volumes -o":    {"text", "json", ":4"},
+		"__complete wasm invoke -o":      {"raw", "hex", "json", ":4"},
+		"__complete wasm invoke --clock": {":4"},
+	} {
+		r := clitest.Run("", nil, append(strings.Fields(line), "")...)
+		if got := strings.Fields(r.Output); !slices.Equal(got, want) {
+			t.Errorf("%s: %q, want %q", line, got, want)
+		}
+	}
+}

@@ -169,8 +169,7 @@ func (f *OutputFormat) Set(text string) error {
 func (f *OutputFormat) Register(command *cobra.Command, document any, alternatives ...any) {
 	command.Flags().VarP(f, "output", "o", "output format: text or json")
 	DeclareJSON(command, document, alternatives...)
-	_ = command.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(
-		[]cobra.Completion{"text", "json"}, cobra.ShellCompDirectiveNoFileComp))
+	CompleteFlag(command, "output", "text", "json")
 }
 
 // declaredFormat is the value of an -o flag, with the documents that it selects.

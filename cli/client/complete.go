@@ -6,7 +6,31 @@ import (
 
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
+
+// choicesAnnotation holds the values that a shell offers for a flag.
+const choicesAnnotation = "choices"
+
+// CompleteFlag makes a shell offer choices for a flag's value, and no files.
+func CompleteFlag(command *cobra.Command, name string, choices ...string) {
+	_ = command.Flags().SetAnnotation(name, choicesAnnotation, choices) // the flag exists
+}
+
+// RegisterChoices hands the choices of a command, and of those below it, to cobra. Only a request for completions should call it,
+// because cobra keeps the flags, and with them all state of the run, until the process ends.
+func RegisterChoices(command *cobra.Command) {
+	command.Flags().VisitAll(func(flag *pflag.Flag) {
+		if choices, isAnnotated := flag.Annotations[choicesAnnotation]; isAnnotated {
+			// Registering fails for a flag that two commands share, which then has its choices already.
+			_ = command.RegisterFlagCompletionFunc(flag.Name, cobra.FixedCompletions(choices, cobra.ShellCompDirectiveNoFileComp))
+		}
+	})
+
+	for _, sub := range command.Commands() {
+		RegisterChoices(sub)
+	}
+}
 
 // CompleteFirst completes only the first argument, with the names derived from the current status.
 func (a *App) CompleteFirst(names func(*api.Status) []string) cobra.CompletionFunc {

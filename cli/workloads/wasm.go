@@ -82,10 +82,9 @@ numbers. The function is stopped after --timeout.`,
 	flags.BoolVar(&c.standard, "stdin", false, "pass standard input as the last argument")
 	flags.SetInterspersed(false) // everything after NAME is passed to the function
 
-	_ = command.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(
-		[]cobra.Completion{wasmRaw, wasmHex, wasmJSON}, cobra.ShellCompDirectiveNoFileComp))
+	client.CompleteFlag(command, "output", wasmRaw, wasmHex, wasmJSON)
 	for _, name := range []string{"function", "timeout", "clock"} {
-		_ = command.RegisterFlagCompletionFunc(name, cobra.NoFileCompletions)
+		client.CompleteFlag(command, name)
 	}
 
 	return command

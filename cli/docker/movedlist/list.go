@@ -22,7 +22,7 @@ import (
 type Project struct {
 	Name       string      `json:"name"`      // as Compose writes it
 	Directory  string      `json:"directory"` // absolute
-	Engine     string      `json:"engine"`    // the address of the Docker that had the project; see [Engine]
+	Engine     string      `json:"engine"`    // the address of the Docker that had the project
 	Containers []Container `json:"containers"`
 	Volumes    []string    `json:"volumes"` // Docker's names
 	// Sources has the paths that have filled the project's volumes. Format 2 has recorded none.
