@@ -35,6 +35,7 @@ func Commands(a *client.App) []*cobra.Command {
 // AttachOptions say how directories are attached.
 type AttachOptions struct {
 	Force, FollowsLinks bool // the flags of `colloid volumes attach`
+	keepsLinks          bool // FollowsLinks was not chosen, so a live directory stays as it is
 	// IsMoving is set while Docker still has the project. Its containers will be gone, and docker linked, before the change.
 	IsMoving bool
 }
@@ -47,8 +48,8 @@ func attachCommand(a *client.App) *cobra.Command {
 		Short: "Mount a project's volumes on its directories, such as ./data",
 		Long: `Makes a directory of the Compose project live: programs on this host then share its files with the services, as
 under Docker. Without DIR, the command attaches every directory that can be live. After a move from Docker, that
-includes the directories of Docker's volumes, which become read-only. A hidden path outside the project, one in
-/var/lib, and one that is reached through a symbolic link need DIR.
+includes the directories of Docker's volumes, which become read-only. A hidden path outside the project, most paths
+in /var, and a path that is reached through a symbolic link need DIR.
 
 Run the command on a host of the cluster. It needs root or sudo. A project on this host keeps running. If the project
 runs on another host, the command brings it here, which restarts its services. On a terminal, it asks first.
@@ -72,6 +73,7 @@ Docker could start the project on the same files. --force overrides those checks
 				return exit.Errorf(exit.Usage, "this directory has no compose.yaml\n  Run the command in the project's directory.")
 			}
 
+			o.keepsLinks = !command.Flags().Changed("follow-symlinks")
 			return a.With(func(s *client.Session) error { return attachNamed(command.Context(), s, project, arguments, o) })
 		},
 	}
@@ -100,6 +102,10 @@ func attachNamed(ctx context.Context, s *client.Session, project *compose.Projec
 			project.Spelling, append(names, "a directory")[0])
 	}
 
+	list, err := Read(s.App)
+	if err != nil {
+		return err
+	}
 	if err := confirmRecall(s, project.Name, all); err != nil {
 		return err
 	}
@@ -117,6 +123,9 @@ func attachNamed(ctx context.Context, s *client.Session, project *compose.Projec
 		belongs := len(names) > 0 || c.isInProject() || c.IsReadOnly()
 		own := AttachOptions{Force: o.Force && belongs}
 		c.FollowsLinks = o.FollowsLinks
+		if listed := list.At(c.Path); o.keepsLinks && listed != nil && listed.Volume == c.Volume {
+			c.FollowsLinks = listed.FollowsLinks
+		}
 		if err := Attach(ctx, s, project, c, own); err != nil {
 			failures = append(failures, err.Error())
 		}

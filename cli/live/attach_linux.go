@@ -252,7 +252,7 @@ func (r request) isBystander(process string) bool {
 	}
 
 	// The containers that a move stops have a namespace of their own.
-	return !r.IsMoving || isSameFile(process+"/ns/pid", "/proc/self/ns/pid")
+	return !r.IsMoving || filetree.IsSame(process+"/ns/pid", "/proc/self/ns/pid")
 }
 
 // compareOriginal returns an error if the present directory has data that the volume lacks.
@@ -344,7 +344,7 @@ func checkUnusedBy(directory string, counts func(process string) bool) error {
 		for _, link := range slices.Concat([]string{process + "/cwd"}, descriptors, mappings) {
 			// The process may have another root directory, in which the same path means another file.
 			path, _ := os.Readlink(link)
-			if !strings.HasPrefix(path+"/", directory+"/") || !isSameFile(link, path) {
+			if !strings.HasPrefix(path+"/", directory+"/") || !filetree.IsSame(link, path) {
 				continue
 			}
 
@@ -354,10 +354,4 @@ func checkUnusedBy(directory string, counts func(process string) bool) error {
 		}
 	}
 	return nil
-}
-
-func isSameFile(a, b string) bool {
-	first, firstErr := os.Stat(a)
-	second, secondErr := os.Stat(b)
-	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
 }

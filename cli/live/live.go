@@ -6,7 +6,6 @@
 package live
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -20,7 +19,7 @@ import (
 )
 
 func listPath(a *client.App) string {
-	return livedir.ListPath(cmp.Or(a.Variable(paths.EnvironmentDirectory), paths.SystemConfigDirectory))
+	return livedir.ListPath(paths.ConfigDirectory(a.Variable))
 }
 
 // Read returns the live directories of this machine.

@@ -99,6 +99,7 @@ func TestEveryPathOfAMoveIsCurrent(t *testing.T) {
 
 	h.step("the recipes of the plan", func() {
 		h.in("colloid volumes attach --follow-symlinks /srv/app/data; cat data/live/cert.pem", "certificate")
+		h.in("colloid volumes attach; cat data/live/cert.pem", "certificate")
 		h.in("mkdir data.old && find data -mindepth 1 -maxdepth 1 -exec mv -t data.old {} +; mv data.old/* data")
 	})
 
