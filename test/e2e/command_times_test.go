@@ -101,7 +101,7 @@ func (b timedHosts) connectRemote() {
 		ssh root@host2 install -D -m 600 /dev/stdin .ssh/id_ed25519 <id`)
 
 	// Compose logs in once for each service, all at the same time.
-	b.asRoot("echo MaxStartups 200 >/etc/ssh/sshd_config.d/compose.conf; systemctl reload ssh")
+	b.admitManyLogins()
 	b.on(b.remote, `systemctl stop docker.socket docker containerd; echo StrictHostKeyChecking accept-new >.ssh/config
 		colloid context set default root@`+b.Address.String())
 }

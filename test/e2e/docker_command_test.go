@@ -42,6 +42,7 @@ func TestProceduresAfterAMove(t *testing.T) {
 	}
 	h.initCluster()
 	h.asAdmin("colloid moved link; " + allow)
+	h.admitManyLogins()
 
 	// A user moves each project, and root runs its procedures with the key that it gets from that. Each move edits the cluster file.
 	const move = "flock /run/move sudo -H --preserve-env=IMAGE,IMAGES -u admin colloid up --from-docker=$project --accept no-backup"

@@ -141,6 +141,12 @@ func (h dockerHost) asRoot(script string, texts ...string) string {
 	return h.expectAs("root", 0, script, texts...)
 }
 
+// admitManyLogins keeps sshd from dropping connections once ten have yet to log in.
+func (h dockerHost) admitManyLogins() {
+	h.t.Helper()
+	h.asRoot("echo MaxStartups 200 >/etc/ssh/sshd_config.d/logins.conf; systemctl restart ssh")
+}
+
 // asAdmin is like asRoot for the user admin, in a new login without a terminal.
 func (h dockerHost) asAdmin(script string, texts ...string) string {
 	h.t.Helper()
