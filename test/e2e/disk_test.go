@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"colloid.net/internal/testenv"
 )
@@ -17,6 +18,7 @@ func TestEndlessOutputIsBounded(t *testing.T) {
 	t.Parallel()
 	f := start(t, 1)
 	cell := f.Cells[0]
+	began := time.Now()
 	f.run(cell, 0, "apply", "-f", f.file(fmt.Sprintf("spread yes {\n process %s\n args yes\n}\n", f.Program("misbehave"))))
 	var text string
 
@@ -28,10 +30,10 @@ func TestEndlessOutputIsBounded(t *testing.T) {
 		return err
 	})
 
-	logs, err := filepath.Glob(filepath.Join(cell.Directory, "runnerd", "instances", "*", "log*"))
-	if err != nil || len(logs) == 0 {
-		t.Fatal(logs, err)
-	}
+	instance := filepath.Join(cell.Directory, "runnerd", "instances", "*")
+	recent, _ := filepath.Glob(filepath.Join(instance, "log*")) // the patterns are valid
+	earlier, _ := filepath.Glob(filepath.Join(instance, "log.parts", "*"))
+	logs := append(recent, earlier...)
 
 	size := int64(0)
 	for _, path := range logs {
@@ -40,8 +42,10 @@ func TestEndlessOutputIsBounded(t *testing.T) {
 		}
 	}
 
-	if len(logs) > 4 || size > 21<<20 { // two log files, each with a timestamp file
-		t.Errorf("%d bytes in %v", size, logs)
+	// These are the default limits, and some room for timestamps and for a file that was counted under two names.
+	const burst, rate, room = 32 << 20, 256 << 10, 12 << 20
+	if limit := burst + int64(time.Since(began).Seconds()*rate) + room; size == 0 || size > limit {
+		t.Errorf("%d bytes in %v, want at most %d", size, logs, limit)
 	}
 
 	f.run(cell, 0, "apply", "-f", f.config(1, "")) // other workloads still start and serve
