@@ -165,7 +165,8 @@ func TestComposeFilesAfterAPowerCutAndAFullDisk(t *testing.T) {
 	boot()
 	f.until(count, "/tmp/starts:2 /owned/starts:2")
 
-	f.shell("colloid exec app -- dd if=/dev/zero of=/tmp/filler bs=1M || true")
+	// At full speed, the writer could fill this small disk in memory between two checks.
+	f.shell("colloid exec app -- sh -c 'while head -c 100000 /dev/zero >>/tmp/filler; do sleep 0.005; done' || true")
 	n.await(cell, "the alarm", hasCriticalAlarm(api.AlarmWorkloadFillingDisk, "/tmp/filler"))
 	f.shell("colloid start app; colloid exec app -- rm /tmp/filler")
 	f.until(count, "/tmp/starts:3 /owned/starts:3")
