@@ -175,21 +175,25 @@ func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, pre
 	served := map[int]*Client{}
 	for i, name := range volumes {
 		c := clientOf(ctx, s, prefix, name, volumepb.FixTimeout)
-		exists := c.use(status)
-		switch {
-		case !exists || !c.hasData():
-		case c.Serving:
-			served[i] = c
-		case c.State == api.VolumeUnavailable || c.State == api.VolumeDamaged:
-			errs[i] = &exit.Error{Code: exit.Failed, Lines: []string{fmt.Sprintf("volume %s is %s", name, c.State)}, Cause: ErrOutOfService}
-		default: // its workloads are stopped, for example
-			var release func()
-			release, errs[i] = c.borrow()
-			if errs[i] == nil {
-				defer release()
-				served[i] = c
-			}
+		if exists := c.use(status); !exists || !c.hasData() {
+			continue
 		}
+
+		// The damage of a volume that no workload uses shows only when its owner tries to serve it.
+		if !c.Serving && !c.isOutOfService() {
+			release, err := c.borrow()
+			if err != nil {
+				errs[i] = err
+				continue
+			}
+			defer release()
+		}
+
+		if c.isOutOfService() {
+			errs[i] = &exit.Error{Code: exit.Failed, Lines: []string{fmt.Sprintf("volume %s is %s", name, c.State)}, Cause: ErrOutOfService}
+			continue
+		}
+		served[i] = c
 	}
 
 	if len(served) == 0 {
@@ -210,6 +214,10 @@ func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, pre
 
 	group.Wait()
 	return snapshots, errs
+}
+
+func (c *Client) isOutOfService() bool {
+	return !c.Serving && (c.State == api.VolumeUnavailable || c.State == api.VolumeDamaged)
 }
 
 // snapshotThrough may run beside other calls, because it does not use the session.
