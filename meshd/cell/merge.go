@@ -86,7 +86,7 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	}
 
 	// The change has no effect, because this key's value comes from signed statements. Status reports the attempt.
-	if outcome.Changed && (reader{c}).signed(record.Name) {
+	if outcome.Changed && (reader{c}).signed(record.Name) && !c.isAbsent(record.Name) {
 		c.authority.Unsigned(record.Name)
 	}
 
@@ -97,6 +97,16 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	}
 
 	return outcome
+}
+
+// isAbsent reports whether a key has neither a stored value nor a signed one. Cells exchange and free the tombstones from before
+// their cluster required signatures, and that is no attempt to change anything.
+func (c *Cell) isAbsent(name []byte) bool {
+	stored, isStored := c.store.Get(name)
+	verified, isVerified := reader{c}.Get(name)
+	hasStoredValue := isStored && !stored.Absent()
+	hasSignedValue := isVerified && !verified.Absent()
+	return !hasStoredValue && !hasSignedValue
 }
 
 // mayForward applies the per-actor gossip rate limit. Records over the limit are forwarded late. Status records are

@@ -525,3 +525,19 @@ func TestHostThatMissedTheClusterFileRaisesAnAlarm(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// A workload that was deleted before the cluster required signatures leaves a tombstone, which the cells go on exchanging.
+func TestTombstoneOfAnAbsentWorkloadRaisesNoAlarm(t *testing.T) {
+	t.Parallel()
+	w := newTrustWorld(t)
+	w.forge("spread.former", nil)
+	w.pass(5 * time.Second)
+	if status := w.status(); status.HasAlarm(api.AlarmTrustChangeUnsigned) {
+		t.Errorf("alarms: %v", status.Alarms)
+	}
+
+	w.declare("spread.web", Spec(4, "/bin/v1"))
+	w.forge("spread.web", nil)
+	w.pass(5 * time.Second)
+	w.alarms("unsigned change of spread.web")
+}
