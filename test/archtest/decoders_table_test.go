@@ -130,7 +130,6 @@ var unfuzzed = map[string]string{
 	"cli/docker/move origin.load":              "only checks paths, and calls the loader of Compose files",
 	"cli/docker/move readAbandoned":            "only selects among decoded specs",
 	"cli/client Session.LocalCell":             "passes its input to encoding/json",
-	"cli/docker/engine DataDirectory":          "passes its input to encoding/json",
 	"cli/docker/engine Client.Query":           "passes its input to encoding/json",
 	"cli/docker/move parseDigest":              "only scans a digest that this process has computed",
 	"cli/docker/movedlist ReadReturned":        "passes root's own file to encoding/json",
