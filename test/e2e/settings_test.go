@@ -110,7 +110,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		{"spread", "process HELLO; port 9001", "explain", "policy.*9001"},
 		{"spread", "process DIR/bin/misbehave", "explain", "sha256"},
 		{"spread", "process /usr/bin/id", "logs", "uid=4242"},
-		{"spread", "process /usr/bin/seq; args 4500000; restart never", "logs", "dropped"},
+		{"spread", "process /usr/bin/seq; args 4500000; restart never", "logs --tail 500", "dropped, over 1024 bytes"},
 		{"spread", "image REGISTRY/other@DIGEST", "explain", "image_allow"},
 		{"spread", "project box; image REGISTRY/good@DIGEST; cap_add IPC_LOCK; mount DIR/shared /host host=cell-1 read_only=true",
 			"logs", `CapBnd:.*4...\n.*from the host`},
@@ -129,6 +129,6 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 	}
 
 	for n, w := range cases {
-		c.prints(w.want, w.command, fmt.Sprint("w", n))
+		c.prints(w.want, append(strings.Fields(w.command), fmt.Sprint("w", n))...)
 	}
 }
