@@ -20,6 +20,9 @@ func digestEnvironment(s *client.Session, d plan.Desired) (err error) {
 	what := "the secrets of " + d.Name()
 	ask := func(host *client.Session) ([32]byte, error) { return askDigest(host, d) }
 	d.Spec.EnvironmentDigest, err = client.Agree(s, what, ask)
+	if d.WasEdited { // the record keeps a later deploy from discarding the edit
+		d.Spec.Edit = workload.Edit{Release: d.Spec.EnvironmentDigest, Files: d.Spec.EnvironmentDigest}
+	}
 	return s.Explain(d.Key, err)
 }
 

@@ -71,7 +71,7 @@ func (st *Step) OnlyAdoptsEdits() bool {
 // checkEdits keeps a file from another machine from undoing the edits on a host, such as a renewed certificate.
 func checkEdits(_ *judge, st *Step) []string {
 	losesEdit := func(old revision) bool {
-		return old.HasEdit() && old.EnvironmentDigest != st.Spec.EnvironmentDigest && old.EnvironmentDigest != st.CoversEdits
+		return old.MayHaveEdit() && old.EnvironmentDigest != st.Spec.EnvironmentDigest && old.EnvironmentDigest != st.CoversEdits
 	}
 	if !st.Origin.isFile() || !slices.ContainsFunc(st.previous, losesEdit) {
 		return nil
@@ -85,6 +85,11 @@ func checkEdits(_ *judge, st *Step) []string {
 	case len(st.LostEdits) > pathsShown:
 		paths += " and more"
 	}
-	return fault("%s: this would discard the changes that were made to %s on a host\n"+
-		"  Copy the host's files to this machine, or run the command as root on that host.", st.Name(), paths)
+
+	const remedy = "\n  Get the deployed files with `colloid cp`"
+	if slices.ContainsFunc(st.previous, revision.HasRestoredEdit) {
+		return fault("%s: this would replace %s, and the backup had changes that were made on a host"+remedy+".", st.Name(), paths)
+	}
+	return fault("%s: this would discard the changes that were made to %s on a host"+remedy+
+		", or run the command as root on that host.", st.Name(), paths)
 }

@@ -113,6 +113,8 @@ type Desired struct {
 	// CoversEdits is the digest of stored files whose edits the definition keeps or supersedes. LostEdits has the paths of others.
 	CoversEdits [32]byte
 	LostEdits   []string
+	// WasEdited is set if Environment comes from a backup, and includes an edit.
+	WasEdited bool
 	// Duplicates is the key of the service whose own program a one-off job runs, or "".
 	Duplicates string
 }

@@ -29,10 +29,10 @@ type Definition struct {
 }
 
 func (d Definition) desired() (plan.Desired, error) {
-	result := plan.Desired{Key: d.Key, Place: "the backup", Origin: plan.FromBackup}
+	result := plan.Desired{Key: d.Key, Place: "the backup", Origin: plan.FromBackup, WasEdited: d.Spec.MayHaveEdit()}
 	result.Spec, result.Launch = workload.Split(d.Spec)
 	result.Spec.EnvironmentDigest = [32]byte{}
-	result.Spec.Edit = workload.Edit{} // the backup has only the edited files, which become those of the release
+	result.Spec.Edit = workload.Edit{}
 	environment := d.Environment
 	environment.Launch = result.Launch
 	var err error

@@ -46,7 +46,7 @@ func (d *draft) noteCopy(project *compose.Project, block workload.Block, source 
 // reviewEdits finds out whether a workload's files would discard changes that were made on a host since its release.
 func (d *draft) reviewEdits(s *client.Session, stored *client.Stored) error {
 	specs := client.SpecsIn(stored)
-	if len(specs) != 1 || !specs[0].HasEdit() || client.NameOf(stored.Key) != d.Name() {
+	if len(specs) != 1 || !specs[0].MayHaveEdit() || client.NameOf(stored.Key) != d.Name() {
 		return nil
 	}
 	deployed := specs[0]
@@ -58,6 +58,9 @@ func (d *draft) reviewEdits(s *client.Session, stored *client.Stored) error {
 	release, err := deploy.ReadEnvironment(s, stored.Key, deployed.ReleaseEnvironment())
 	if err != nil {
 		return nil
+	}
+	if deployed.HasRestoredEdit() {
+		release = new(workload.Environment) // any of the files may be the edited one
 	}
 
 	next, err := workload.DecodeEnvironment(d.Environment)

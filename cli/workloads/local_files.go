@@ -165,7 +165,7 @@ func (l localFiles) warnOfChangedCopies() {
 
 // changedCopies returns local paths of which at least one differs from its deployed copy, or nil.
 func (l localFiles) changedCopies(service localService) (paths []string) {
-	if service.deployed.HasEdit() { // a host has newer files, which `up` here would discard
+	if service.deployed.MayHaveEdit() { // a host has newer files, which `up` here would discard
 		return nil
 	}
 	if len(service.Sources) == 0 || edits.IsRecorded(l.session.App, service.Name) || l.session.Reveal(service.stored) != nil {

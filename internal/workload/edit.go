@@ -57,6 +57,13 @@ func (s *Spec) ReleaseEnvironment() [32]byte {
 // HasEdit reports whether the spec has other files than its release.
 func (s *Spec) HasEdit() bool { return s.ReleaseEnvironment() != s.EnvironmentDigest }
 
+// HasRestoredEdit reports whether the spec comes from a backup that had an edit. A backup has only the edited files, so those
+// have become the files of the release, and nothing tells which of them were edited.
+func (s *Spec) HasRestoredEdit() bool { return s.RestoreID != 0 && s.hasEditRecord() && !s.HasEdit() }
+
+// MayHaveEdit reports whether the spec's files may be newer than those of any Compose file.
+func (s *Spec) MayHaveEdit() bool { return s.HasEdit() || s.HasRestoredEdit() }
+
 // hasEditRecord is also true after an edit that has brought back the files of the release.
 func (s *Spec) hasEditRecord() bool { return s.Edit != Edit{} && s.Edit.Files == s.EnvironmentDigest }
 

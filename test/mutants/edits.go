@@ -83,6 +83,12 @@ var editMutants = []mutant{
 		edits: []edit{{"size > smallEditMax && all > Quota", "size > smallEditMax && all > 2*Quota"}},
 		suite: suite{"test/sim", "TestLargeEditsLeaveRoomForSmallOnes"},
 	},
+	{
+		name:  "edit-is-forgotten-by-a-restore",
+		file:  "cli/restore/plan.go",
+		edits: []edit{{"d.Spec.MayHaveEdit()", "d.Spec.HasEdit()"}},
+		suite: suite{"cli/workloads/commandtest", "TestUpKeepsAnEditThatABackupHasRestored"},
+	},
 
 	// A container gets files that it must not get, or gets them in the wrong way.
 	{

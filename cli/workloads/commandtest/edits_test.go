@@ -294,6 +294,30 @@ func TestUpElsewhereKeepsAnEditOrIsRefused(t *testing.T) {
 	h.upElsewhere().ExpectError(t, exit.OK, "release 2")
 }
 
+func TestUpKeepsAnEditThatABackupHasRestored(t *testing.T) {
+	h := deployedHost(t)
+	h.write("cert.pem", certificate(2))
+	h.tick(2)
+
+	// The second backup is that of the restored project.
+	for range 2 {
+		saved := api.BackupDefinition{Key: proxyKey, Spec: h.Entries(proxyKey).Entries[0].Value}
+		saved.Environment = h.Bodies[h.Held(proxyKey).EnvironmentDigest]
+
+		h = newEditedHost(t)
+		h.Backup = []api.BackupDefinition{saved}
+		h.Run("", "restore", "site", "--cell", "host1", "--yes", "--wait=false").ExpectError(t, exit.OK)
+		h.up().ExpectError(t, exit.Usage, "/cert.pem", "the backup had changes", "--accept discard-edits")
+		h.expectFile("/cert.pem", certificate(2))
+	}
+
+	h.write("cert.pem", certificate(2))
+	h.up().ExpectError(t, exit.OK)
+	h.write("cert.pem", certificate(3))
+	h.up().ExpectError(t, exit.OK)
+	h.expectFile("/cert.pem", certificate(3))
+}
+
 func TestUnsendableSourceFailsAfterTheRestart(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	faults := map[string]func(*editedHost){
