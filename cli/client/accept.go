@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/accept"
+	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 )
 
@@ -75,6 +76,18 @@ func (a *App) Unaccepted(refusals []accept.Refusal) []accept.Refusal {
 
 	a.Accepted = append(a.Accepted, name)
 	return nil
+}
+
+// Refuse returns an error with the refusals that stand, or nil if there are none; see Unaccepted.
+func (a *App) Refuse(code int, refusals []accept.Refusal) error {
+	var messages []string
+	for _, refusal := range a.Unaccepted(refusals) {
+		messages = append(messages, output.Message(refusal.String()))
+	}
+	if len(messages) == 0 {
+		return nil
+	}
+	return &exit.Error{Code: code, Lines: append(output.Group(messages...), "nothing was changed")}
 }
 
 // NoteRefusal records a refusal by a rule that earlier versions lack, even if no flag lifts it. A script may not expect it.

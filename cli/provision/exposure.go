@@ -58,7 +58,7 @@ func describeExposure(specs map[string]*workload.Spec) []string {
 		var open, local []string
 		for _, port := range specs[key].Ports {
 			switch {
-			case isOnAllAddresses(port):
+			case firewall.IsOnAllAddresses(port):
 				open = append(open, port.String())
 			case port.Address.IsLoopback():
 				local = append(local, port.String())
@@ -76,8 +76,6 @@ func describeExposure(specs map[string]*workload.Spec) []string {
 
 	return lines
 }
-
-func isOnAllAddresses(port workload.Port) bool { return port.Host != 0 && !port.Address.IsValid() }
 
 // registerOpenPorts makes a command refuse a new host that would open ports.
 func (o *options) registerOpenPorts(a *client.App, command *cobra.Command) {
@@ -129,20 +127,9 @@ func (c *change) readFirewalls(ctx context.Context) (all []*firewall.Rules) {
 
 // openPortRefusals calls firewalls only if a port is in question.
 func openPortRefusals(specs map[string]*workload.Spec, firewalls func() []*firewall.Rules) (refusals []accept.Refusal) {
-	mayBePrivate := func(port workload.Port) bool {
-		isListed := func(rules *firewall.Rules) bool {
-			lacks := func(family workload.Families) bool {
-				return port.Families.Includes(family) && !rules.Lists(port, family)
-			}
-			return !lacks(workload.IPv4) && !lacks(workload.IPv6)
-		}
-		isWeb := port.Host == 80 || port.Host == 443
-		return isOnAllAddresses(port) && !isWeb && !slices.ContainsFunc(firewalls(), isListed)
-	}
-
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		for _, port := range specs[key].Ports {
-			if !slices.ContainsFunc((&workload.Spec{Ports: []workload.Port{port}}).EachPort(), mayBePrivate) {
+			if !firewall.MayBePrivate(port, firewalls) {
 				continue
 			}
 

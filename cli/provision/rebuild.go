@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
@@ -43,6 +44,9 @@ If a project is incomplete in that backup, the command offers an older backup an
 project cannot be restored, the command restores the others, names that project, and fails. If another cluster has a
 newer backup of the same projects, as after an earlier rebuild, you must choose with --from.
 
+No backup has a firewall's rules. Once the hosts are set up, the command therefore refuses to restore while that would
+publish a port other than 80 and 443 on all addresses.
+
 The new cluster takes over the DNS records and the backup destination, so the command needs confirmation, and refuses
 if it can log in to a member of the old cluster. The old backups never expire.
 It is safe to interrupt and to repeat.`,
@@ -61,6 +65,7 @@ It is safe to interrupt and to repeat.`,
 	command.Flags().StringVarP(&r.path, "file", "f", "", "the cluster `FILE` (default: the context's)")
 	command.Flags().StringVar(&r.from, "from", "", "restore from this `BACKUP`")
 	r.registerSetUp(command)
+	a.RegisterAccept(command, accept.OpenPorts)
 	return command
 }
 
@@ -113,6 +118,7 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 	a.Data("%s: commit %s, and have the other operators run `colloid context set` again", result, c.path)
 	a.Result.Add(client.KindFile, c.path, "written")
 	a.Talk("The new cluster has its own root key. Replace the copies that you keep of your keys and of that file.")
+	a.Talk("Live directories and the docker command belong to a host, and are not restored. See the runbook \"Set up a moved server again\".")
 	c.warnOfLocalKeys()
 	return outcome
 }

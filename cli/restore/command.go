@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
@@ -76,6 +77,9 @@ then pass --restore-secrets or --keep-secrets.
 --all restores every project in the backup. If a project is incomplete there, it comes from an older backup. If a
 project cannot be restored, the command restores the others, names that project, and fails.
 
+No backup has a firewall's rules. The command therefore refuses another cluster's backup while that would publish a
+port other than 80 and 443 on all addresses.
+
 If a restore, a rollback with data or a copy is interrupted, the project stays stopped and an alarm is raised. Use
 --finish to complete the operation, or --abort to return to the data and services from before it.
 
@@ -107,6 +111,7 @@ again with --finish if it has ended early. If the host that reads the backup is 
 
 	r.Register(command)
 	r.dataFlags.addTo(command)
+	a.RegisterAccept(command, accept.OpenPorts)
 	flags := command.Flags()
 	flags.BoolVar(&all, "all", false, "restore all projects, from a backup")
 	flags.BoolVar(&finish, "finish", false, "complete an interrupted restore")
@@ -219,6 +224,9 @@ func (r *restoreRun) run() error {
 		err = r.planAll(&w, now)
 	} else {
 		err = r.planOne(&w, now)
+	}
+	if err == nil && r.unit != nil {
+		err = r.app.Refuse(exit.Usage, openPortRefusals(w.selections, r.unit.Status.Cell.Cluster))
 	}
 	if err != nil || r.dryRun {
 		return cmp.Or(err, r.results.err())

@@ -14,7 +14,6 @@ import (
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/live"
-	"colloid.net/cli/output"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/version"
 	"colloid.net/internal/workload"
@@ -172,14 +171,7 @@ func (u *hostUpdate) refuse(ctx context.Context, s *client.Session, refusals []a
 		refusals = []accept.Refusal{{Message: err.Error()}}
 	}
 
-	var messages []string
-	for _, refusal := range u.app.Unaccepted(refusals) {
-		messages = append(messages, output.Message(refusal.String()))
-	}
-	if len(messages) > 0 {
-		return &exit.Error{Code: exit.Usage, Lines: append(output.Group(messages...), "nothing was changed")}
-	}
-	return nil
+	return u.app.Refuse(exit.Usage, refusals)
 }
 
 // confirm shows the plan, and asks the operator.

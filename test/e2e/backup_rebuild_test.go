@@ -49,7 +49,7 @@ func TestARebuildOutlastsASlowLinkAndARestart(t *testing.T) {
 	sentBefore := p.number(p.on(p.host(3), sent))
 
 	// The packages are not part of the restore, and would take minutes on the slow link.
-	rebuild, _ := p.background("echo; exec colloid cluster rebuild --yes >rebuild.log 2>&1")
+	rebuild, _ := p.background("echo; exec colloid cluster rebuild --yes --accept open-ports >rebuild.log 2>&1")
 	defer func() { t.Log(p.shell("cat rebuild.log")) }()
 	p.awaitRebuild("read by", 1)
 	p.shell(slowLink)

@@ -251,7 +251,7 @@ func (u *upgraded) restoreOnEmptyHost() {
 	u.shell("ssh root@host1 tar -C /var/backups -xf - <backup.tar")
 	u.prepareSite()
 
-	u.asRoot("colloid restore --all --yes")
+	u.asRoot("colloid restore --all --yes --accept open-ports")
 	u.awaitWords("site", "colloid exec -T data cat /libs/tag /named/after-release-1", "2")
 }
 

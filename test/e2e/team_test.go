@@ -527,7 +527,7 @@ func (p team) rebuild() {
 	p.expect(1, "colloid context rm default; colloid cluster rebuild", "takes over", "--yes")
 
 	// Two hosts of the file get other addresses.
-	const rebuild = "colloid cluster rebuild --yes root@host3 root@host2 root@host1"
+	const rebuild = "colloid cluster rebuild --yes --accept open-ports root@host3 root@host2 root@host1"
 	began := time.Now()
 	p.interruptAt(2, "exec "+rebuild)
 	p.t.Log(p.shell(rebuild, "the cluster is rebuilt"))

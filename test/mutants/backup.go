@@ -248,6 +248,12 @@ var backupMutants = []mutant{
 		edits: []edit{{"j.catalog.supersedes(c.Generation)", "false"}},
 		suite: suite{"addons/backup", "TestAHostSavesNoSupersededVolume"},
 	},
+	{
+		name:  "backup-of-a-lost-cluster-opens-ports",
+		file:  "cli/restore/ports.go",
+		edits: []edit{{"b.Cluster == cluster", `b.Cluster != ""`}},
+		suite: suite{"cli/restore", "TestAnotherClustersBackupOpensNoPortUnasked"},
+	},
 }
 
 func init() { mutants = append(mutants, backupMutants...) }

@@ -18,7 +18,6 @@ import (
 	"colloid.net/cli/edits"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
-	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/livedir"
 	"colloid.net/internal/workload"
@@ -43,7 +42,9 @@ deployed, or while Docker lacks the current files of a volume. It then prints th
 				return exit.Errorf(exit.Failed, "%w", err)
 			}
 			if list.Project(arguments[0]) == nil {
-				return exit.Errorf(exit.Failed, "project %s is not on the list\n  List the projects with `colloid moved`.", arguments[0])
+				return exit.Errorf(exit.Failed, "project %s is not on the list, which `colloid moved` shows\n"+
+					"  If Colloid has run that project, Docker on this host LACKS its current data. Before you start it there, export its\n"+
+					"  volumes, as in the section \"Go back to Docker\" of the guide \"Move a project from Docker\".", arguments[0])
 			}
 
 			p := list.Project(arguments[0])
@@ -133,14 +134,7 @@ func (r *removal) check(ctx context.Context, s *client.Session) (err error) {
 		}
 	}
 
-	var messages []string
-	for _, refusal := range r.app.Unaccepted(refusals) {
-		messages = append(messages, output.Message(refusal.String()))
-	}
-	if len(messages) > 0 {
-		return &exit.Error{Code: exit.Failed, Lines: append(messages, "nothing was changed")}
-	}
-	return nil
+	return r.app.Refuse(exit.Failed, refusals)
 }
 
 // checkInUse refuses a project that has live directories, or workloads.
