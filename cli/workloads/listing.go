@@ -6,6 +6,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/docker/hostsetup"
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 )
 
@@ -13,8 +14,7 @@ import (
 // linked. Otherwise `docker compose up`, typed from habit, would start the project a second time. It adds a failure to the outcome of
 // the deploy.
 func listFirstDeploy(ctx context.Context, a *client.App, project *placedProject, outcome error) error {
-	isFirstByRoot := len(project.stored) == 0 && a.Root
-	if !isFirstByRoot || ctx.Err() != nil || !hostsetup.IsLinked(a) {
+	if !a.Root || !project.isNewToHost(a) || ctx.Err() != nil || !hostsetup.IsLinked(a) {
 		return outcome
 	}
 
@@ -42,4 +42,15 @@ func listFirstDeploy(ctx context.Context, a *client.App, project *placedProject,
 		return exit.WithLine(outcome, err.Error())
 	}
 	return outcome
+}
+
+// isNewToHost reports whether a project is not deployed yet, or has been restored without its entry on the host's list.
+func (p *placedProject) isNewToHost(a *client.App) bool {
+	for _, spec := range p.stored {
+		if spec.RestoreID != 0 {
+			list, err := movedlist.Read(a.Variable)
+			return err != nil || list.Project(p.Spelling) == nil // the attempt to list it reports the error
+		}
+	}
+	return len(p.stored) == 0
 }
