@@ -95,7 +95,7 @@ func (f *syncCounter) fillDiskUpTo(mib int, cells ...*cluster.Cell) {
 	}
 }
 
-// The commands are those of "If every disk is full" in the guide to volumes.
+// The commands are those of the runbook "A disk is full".
 func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
@@ -127,7 +127,7 @@ func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 	f.withoutRestart(func() {
 		f.expectRefusal("--no-undo", "volume", "restore", "db", snapshots[0])
 		for keep := 10; keep < 30; keep++ {
-			f.run(f.owner, 0, "apply", "-f", f.file(fmt.Sprint(syncSettings, " keep=", keep)))
+			f.run(f.owner, 0, "apply", "-f", f.file(fmt.Sprint(syncSettings, " keep=", keep)), "--accept", "no-snapshot")
 		}
 
 		t.Log(f.run(f.owner, 0, "volume", "df"))

@@ -127,6 +127,11 @@ func TestSyncVolumeShowsItsRoomAndGivesSpaceBack(t *testing.T) {
 		t.Errorf("the other volume has kept %d of its %d snapshots", now, history)
 	}
 
+	// On a busy machine, the first snapshots may lie between only two writes.
+	for range 3 {
+		f.volume(0, "snapshot")
+		f.inVolume("head -c 2M /dev/urandom | dd of=table conv=notrunc,fsync")
+	}
 	f.volume(0, "snapshot")
 	f.wait("the sizes in the status", func(ctx context.Context) error {
 		status, err := f.owner.Status(ctx)
