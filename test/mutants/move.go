@@ -29,7 +29,7 @@ var moveMutants = []mutant{
 	},
 	{
 		name:  "move-reach-new-host-opens-a-guarded-port",
-		file:  "cli/provision/exposure.go",
+		file:  "cli/firewall/ports.go",
 		edits: []edit{{"!slices.ContainsFunc(firewalls(), isListed)", "isListed == nil"}},
 		suite: suite{"cli/provision", "TestANewHostOpensOnlyPorts"},
 	},
