@@ -39,8 +39,8 @@ func TestMakefileChecksTheSystemAndGo(t *testing.T) {
 		{name: "a Go that fetches", arguments: "-n build", version: "go1.21.0", want: "./cmd/meshd"},
 		{name: "a failed fetch", arguments: "-n build", version: "go1.22.2", goError: "offline", want: "(offline): install", fails: true},
 		{name: "Go outside PATH", arguments: "--eval=which:;@which\tgo which", version: "go1.100.0", want: goCommand},
-		{name: "a build on macOS", arguments: "-n build packages SYSTEM=Darwin", version: "go1.26.8", want: "./cmd/colloid", unwanted: "meshd"},
-		{name: "the demo on macOS", arguments: "-n demo SYSTEM=Darwin", version: "go1.26.8", want: "make demo needs Linux", fails: true},
+		{name: "a build on macOS", arguments: "-n build packages SYSTEM=Darwin", version: "go1.27.0", want: "./cmd/colloid", unwanted: "meshd"},
+		{name: "the demo on macOS", arguments: "-n demo SYSTEM=Darwin", version: "go1.27.0", want: "make demo needs Linux", fails: true},
 	} {
 		command := exec.Command("make", strings.Split(c.arguments, " ")...)
 		command.Dir = ".."

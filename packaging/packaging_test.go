@@ -177,8 +177,8 @@ func TestReleaseChecksGoAndTheURL(t *testing.T) {
 	for _, c := range []struct{ goVersion, url, want string }{
 		{"", "https://example.com/v1/", "not a release version"},
 		{"go1.100.0", "https://[2001:db8::1]:8443/v1", "not a release version"},
-		{"go1.26.9", "https://example.com", "go1.26.9 is not a release of Go"},
-		{"go1.26rc1", "https://example.com", "go1.26rc1 is not a release of Go"},
+		{"go1.27.4", "https://example.com", "go1.27.4 is not a release of Go"},
+		{"go1.27rc1", "https://example.com", "go1.27rc1 is not a release of Go"},
 		{"", "http://example.com", "not an https:// URL"},
 		{"", "https://example.com/'$(reboot)'", "not an https:// URL"},
 	} {

@@ -27,7 +27,7 @@ jobs:
     # The tests need Debian 12 and root, and create namespaces, cgroups and mounts. /tmp is a volume because overlayfs
     # cannot be stacked on the container's own, and /dev is the host's so that new loop devices appear.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init --cgroupns=host --shm-size=2g
       volumes:
         - /tmp
@@ -57,7 +57,7 @@ jobs:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-24.04
     timeout-minutes: 300
-    container: golang:1.26-bookworm
+    container: golang:1.27-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -68,7 +68,7 @@ jobs:
   vulncheck:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    container: golang:1.26-bookworm
+    container: golang:1.27-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

@@ -58,7 +58,7 @@ func TestEveryDependencyIsExplained(t *testing.T) {
 
 	// Tools are pinned by the path of their command.
 	var tools string
-	for _, path := range []string{"go.mod", "test/tools/go.mod", "test/sso/go.mod", "packaging/release", "Makefile"} {
+	for _, path := range []string{"go.mod", "packaging/tools/go.mod", "test/tools/go.mod", "test/sso/go.mod", "packaging/release", "Makefile"} {
 		tools += readText(t, path)
 	}
 

@@ -18,8 +18,8 @@ func readSockets() (h sockets) {
 		h.unprivilegedStart = uint64(start[0])
 	}
 
-	tcp4, _ := proc.NetTCP()
-	tcp6, _ := proc.NetTCP6()
+	tcp4, _ := proc.NetTCP()  //nolint:staticcheck // its successor needs the optional kernel module tcp_diag
+	tcp6, _ := proc.NetTCP6() //nolint:staticcheck // likewise
 	for _, s := range append(tcp4, tcp6...) {
 		peer, _ := netip.AddrFromSlice(s.RemAddr) // it has 4 or 16 bytes
 		h.all = append(h.all, socket{isTCP: true, isListening: s.St == tcpListen, port: s.LocalPort, peer: peer.Unmap(), inode: s.Inode})

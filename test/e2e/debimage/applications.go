@@ -55,7 +55,7 @@ func Mosquitto(t testing.TB) v1.Image {
 
 // NodeRED returns an image that runs as user app on port 1880, and keeps its flows in /data.
 func NodeRED(t testing.TB) v1.Image {
-	node, modules := Installed(t, "conda/nodejs=22/bin/node"), Installed(t, "npm/node-red@4.1.0/node_modules")
+	node, modules := Installed(t, "conda/nodejs=26/bin/node"), Installed(t, "npm/node-red@5.0.12/node_modules")
 	return Image(t, v1.Config{
 		Entrypoint: []string{node, modules + "/node-red/red.js", "--userDir", "/data", "--no-telemetry"},
 		User:       "app", Volumes: map[string]struct{}{"/data": {}},

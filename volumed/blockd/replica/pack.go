@@ -45,7 +45,7 @@ func appendPacked(batch, operations []byte, page int) []byte {
 
 	batch = slices.Grow(batch, packedHeaderSize+s2.MaxEncodedLen(len(operations)))
 	packed := batch[len(batch):cap(batch)]
-	block := s2.Encode(packed[packedHeaderSize:], operations)
+	block := s2.Encode(packed[packedHeaderSize:], operations) //nolint:staticcheck // S2 is part of the stored format
 
 	shortest := (len(operations) + packRatioMax - 1) / packRatioMax
 	length := fillPage(max(packedHeaderSize+len(block), shortest))
