@@ -60,7 +60,7 @@ func newHost(t *testing.T, subnet string) *testHost {
 }
 
 func named(name string) netlink.Link {
-	return &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: name}}
+	return &netlink.Device{Name: name}
 }
 
 func (h *testHost) do(f func() error) error {

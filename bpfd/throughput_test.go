@@ -88,7 +88,7 @@ func plainWireGuard(hosts ...*testHost) {
 			}
 
 			address, _ := netlink.ParseAddr(fmt.Sprintf("172.16.0.%d/24", i+1))
-			return errors.Join(netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: "wg0", TxQLen: -1}}),
+			return errors.Join(netlink.LinkAdd(&netlink.Wireguard{Name: "wg0", TxQLen: -1}),
 				control.ConfigureDevice("wg0", wgtypes.Config{PrivateKey: &keys[i], ListenPort: &port, Peers: []wgtypes.PeerConfig{peer}}),
 				netlink.AddrAdd(named("wg0"), address), netlink.LinkSetUp(named("wg0")))
 		})

@@ -12,7 +12,7 @@ import (
 // CheckArguments parses and validates a command line without running it. Tests use it to check the commands shown in
 // the documentation.
 func CheckArguments(arguments []string) error {
-	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
+	a := &client.App{Variable: func(string) string { return "" }}
 	root := rootCommand(a)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
@@ -44,7 +44,7 @@ func CheckArguments(arguments []string) error {
 // Usage returns the help text of a command such as "image pull", and whether the command exists. The empty name selects
 // the root command. The text includes hidden flags.
 func Usage(name string) (text string, known bool) {
-	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
+	a := &client.App{Variable: func(string) string { return "" }}
 	command := rootCommand(a)
 	command.InitDefaultHelpCmd()
 	command.InitDefaultCompletionCmd()
@@ -70,5 +70,5 @@ func Usage(name string) (text string, known bool) {
 
 // Commands returns the command tree, for generating documentation.
 func Commands() *cobra.Command {
-	return rootCommand(&client.App{Environment: client.Environment{Variable: func(string) string { return "" }}})
+	return rootCommand(&client.App{Variable: func(string) string { return "" }})
 }

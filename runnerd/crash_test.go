@@ -121,7 +121,7 @@ func TestWorkloadsSurviveTheirShim(t *testing.T) {
 func (h *host) shimOf(id runnerd.InstanceID) procfs.Process {
 	text, _ := os.ReadFile(h.instanceFile(id, "shim"))
 	var p procfs.Process
-	for _, line := range strings.Split(string(text), "\n") {
+	for line := range strings.SplitSeq(string(text), "\n") {
 		fmt.Sscanf(line, "pid \"%d\"", &p.PID)
 		fmt.Sscanf(line, "ticks \"%d\"", &p.StartTicks)
 	}

@@ -240,8 +240,7 @@ func journalFields(p *policy.Policy, i *instance) []string {
 // policy applies.
 func (s *Supervisor) launched(i *instance, started shim.Started, err error) {
 	if err != nil {
-		var refused backend.Denial
-		if errors.As(err, &refused) {
+		if _, ok := errors.AsType[backend.Denial](err); ok {
 			slog.Warn("instance denied", "instance", i.id, "workload", i.key, "error", err)
 			s.audit.Denied(audit.Source{}, "launch "+i.id.String()+" "+quoteKey(i.key), err.Error())
 			s.stopDenied(i, 0, err)

@@ -242,11 +242,11 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 
 			kept := w.s.containers.Kept
 			containers = append(containers, measuredContainer{
-				fileHolder: fileHolder{key: i.key, paths: i.spec.AnonymousVolumes(), isStopped: i.phase != phaseRunning},
-				run:        containerRun{id, i.epoch, kept.Layer(i.key, id.Slot, i.spec), kept.Volumes(i.key, id.Slot, i.spec)},
-				group:      w.s.options.Groups.Path(i.group),
-				isNew:      i.phase == phaseRunning && i.process.Age() < cleaningTime,
-				mayKill:    i.phase == phaseRunning && i.spec.DiskMiB == 0 && i.forcedReason == "",
+				key: i.key, paths: i.spec.AnonymousVolumes(), isStopped: i.phase != phaseRunning,
+				run:     containerRun{id, i.epoch, kept.Layer(i.key, id.Slot, i.spec), kept.Volumes(i.key, id.Slot, i.spec)},
+				group:   w.s.options.Groups.Path(i.group),
+				isNew:   i.phase == phaseRunning && i.process.Age() < cleaningTime,
+				mayKill: i.phase == phaseRunning && i.spec.DiskMiB == 0 && i.forcedReason == "",
 			})
 		}
 	})

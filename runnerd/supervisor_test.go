@@ -368,7 +368,7 @@ func TestWorkloadGetsACleanProcess(t *testing.T) {
 	})
 
 	var environment, descriptors []string
-	for _, line := range strings.Split(text, "\n") {
+	for line := range strings.SplitSeq(text, "\n") {
 		if value, ok := strings.CutPrefix(line, "env "); ok {
 			environment = append(environment, value)
 		}

@@ -242,7 +242,7 @@ func parseCatalog(listing []byte) (catalog, error) {
 
 		e := entries[ids[0]]
 		if e == nil {
-			e = &entry{Backup: api.Backup{ID: ids[0], Cluster: cluster, Time: s.Time}, snapshots: map[string]string{}, interrupted: true}
+			e = &entry{ID: ids[0], Cluster: cluster, Time: s.Time, snapshots: map[string]string{}, interrupted: true}
 			entries[e.ID] = e
 			c = append(c, e)
 		}

@@ -55,7 +55,7 @@ func TestABrokenVolumeSpoilsOnlyItsOwnProject(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, b := range blocks {
-		j.noteNeeds(definition{BackupDefinition: api.BackupDefinition{Key: b.Key()}, spec: b.Spec})
+		j.noteNeeds(definition{Key: b.Key(), spec: b.Spec})
 	}
 
 	snapshots := snapshotsOf(j.Backup)
@@ -88,7 +88,7 @@ func TestNoBackupExpiresBeforeThoseThatBuildOnIt(t *testing.T) {
 func TestABusyVolumeIsReadForEveryBackup(t *testing.T) {
 	// No meshd listens there, so an attempt to read the volume fails.
 	j := newJob(source{api.SocketDialer(t.TempDir() + "/absent")}, nil, false)
-	base := state{BackupVolume: api.BackupVolume{Bytes: 160 << 20}, link: link{spent: 640 << 20}, in: new(entry)}
+	base := state{Bytes: 160 << 20, spent: 640 << 20, in: new(entry)}
 	if err := j.capture(t.Context(), new(capture), base, 1, nil); err == nil {
 		t.Error("the backup has reused the volume's old state without asking for the present one")
 	}

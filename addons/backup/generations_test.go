@@ -43,9 +43,9 @@ func TestThePromotedHistoryWinsInTheRepository(t *testing.T) {
 
 func TestAHostSavesNoSupersededVolume(t *testing.T) {
 	of := func(volume string, promotions uint64) *capture {
-		return &capture{BackupVolume: api.BackupVolume{Generation: api.Generation{Volume: volume, Promotions: promotions}}}
+		return &capture{Generation: api.Generation{Volume: volume, Promotions: promotions}}
 	}
-	j := &job{catalog: catalog{{Backup: api.Backup{Volumes: []api.BackupVolume{of("a", 1).BackupVolume}}}}}
+	j := &job{catalog: catalog{{Volumes: []api.BackupVolume{of("a", 1).BackupVolume}}}}
 
 	old, current, other := of("a", 0), of("a", 1), of("b", 0)
 	if err := j.refuseSuperseded([]*capture{old, current, other}); old.err == nil || errors.Join(err, current.err, other.err) != nil {

@@ -123,7 +123,7 @@ func TestAMalformedWorkloadSpoilsOnlyItsOwnProject(t *testing.T) {
 func TestAProjectThatIsDeletedDuringABackupIsNotIntactInIt(t *testing.T) {
 	const key = "stateful.db"
 	spec := &workload.Spec{Project: "shop", Volumes: []workload.Volume{{Name: "data"}}}
-	db := definition{BackupDefinition: api.BackupDefinition{Key: key}, spec: spec}
+	db := definition{Key: key, spec: spec}
 	used := spec.VolumeGroup(key, 0)
 	before := &api.Status{Volumes: []api.VolumeStatus{{Name: used, Owner: "1"}, {Name: "unused-0", Owner: "1"}}}
 
@@ -160,7 +160,7 @@ func (b *measuredBuffer) Write(p []byte) (int, error) {
 }
 
 func TestDefinitionsAreEncodedOneAtATime(t *testing.T) {
-	d := definition{BackupDefinition: api.BackupDefinition{Text: strings.Repeat("<", 1000)}}
+	d := definition{Text: strings.Repeat("<", 1000)}
 	var file measuredBuffer
 	if err := writeDefinitions(&file, []definition{d, d, d}); err != nil || file.largest > 2*len(d.Text) {
 		t.Errorf("the largest write has %d bytes, and the error is %v", file.largest, err)

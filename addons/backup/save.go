@@ -252,7 +252,7 @@ func (j *job) captureAll(ctx context.Context, status *api.Status, definitions []
 	var captures []*capture
 	projects := map[string][]*capture{}
 	for _, name := range volumeNames(status) {
-		c := &capture{BackupVolume: api.BackupVolume{Name: name}}
+		c := &capture{Name: name}
 		project := name
 		for _, d := range definitions {
 			if !d.spec.IsVolumeGroup(d.Key, name) {

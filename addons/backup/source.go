@@ -145,7 +145,7 @@ func fetchDefinition(client *api.Client, key string) (d definition, err error) {
 
 	for _, v := range entries.Entries {
 		if spec, err := workload.Decode(v.Value); err == nil && !v.Deleted && workload.CheckKey(key, spec) == nil {
-			d = definition{BackupDefinition: api.BackupDefinition{Key: key, Spec: v.Value}, spec: spec, applied: spec}
+			d = definition{Key: key, Spec: v.Value, spec: spec, applied: spec}
 		}
 	}
 

@@ -63,7 +63,7 @@ func TestRemoteActionsUseOnlyVerifiedValues(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		s := &server{Options: Options{CLI: cli, ClusterFlag: "--context=prod", Socket: "/nonexistent"}}
+		s := &server{CLI: cli, ClusterFlag: "--context=prod", Socket: "/nonexistent"}
 		text, runErr := s.jobDefinition(t.Context(), key)
 		if (runErr != nil) != isUnsigned || strings.Contains(text, "signed:1") == isUnsigned {
 			t.Errorf("unsigned %t: got %q and %v", isUnsigned, text, runErr)

@@ -82,7 +82,7 @@ func TestTerminalAccess(t *testing.T) {
 }
 
 func TestSlowActionsDoNotBlockOthers(t *testing.T) {
-	s := &server{Options: Options{CLI: "echo"}, quickActions: make(limiter, 1), slowActions: make(limiter, 1)}
+	s := &server{CLI: "echo", quickActions: make(limiter, 1), slowActions: make(limiter, 1)}
 	s.slowActions <- struct{}{}
 	for body, want := range map[string]int{`{"name":"backup"}`: 429, `{"name":"delete","targets":["job.a"]}`: 200} {
 		response := httptest.NewRecorder()
@@ -106,7 +106,7 @@ func TestRestoringAProjectPassesOnTheChoiceOfSecrets(t *testing.T) {
 
 // A request must not be able to add flags such as --from-file, which would read the user's files.
 func FuzzActionArguments(f *testing.F) {
-	for _, name := range strings.Fields(`scale restart rollback preview-rollback drain uncordon approve resolve stop start delete run
+	for name := range strings.FieldsSeq(`scale restart rollback preview-rollback drain uncordon approve resolve stop start delete run
 		snapshot restore-snapshot backup restore-backup rollback-with-data preview-rollback-with-data restore-project preview-restore-project`) {
 		f.Add([]byte(`{"name":"` + name + `","target":"--socket=x","digest":"--from-file=x","replicas":1,` +
 			`"targets":["--file=x"],"source":"--file=x","replica":"--socket=x","command":["--user=0"]}`))

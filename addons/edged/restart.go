@@ -21,7 +21,7 @@ type sockets map[netip.AddrPort]*net.TCPListener
 // inheritSockets returns the sockets that the previous edged has left in this process.
 func inheritSockets() sockets {
 	inherited := sockets{}
-	for _, pair := range strings.Fields(os.Getenv(socketsVariable)) {
+	for pair := range strings.FieldsSeq(os.Getenv(socketsVariable)) {
 		name, number, _ := strings.Cut(pair, "=")
 		address, addressErr := netip.ParseAddrPort(name)
 		descriptor, descriptorErr := strconv.Atoi(number)

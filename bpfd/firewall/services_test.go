@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"testing"
 
-	"colloid.net/bpfd/tunnel"
 	"colloid.net/internal/hostnet/dnat"
 	"colloid.net/ipc/bpfpb"
 )
@@ -12,7 +11,7 @@ import (
 // A backend at one of the host's own addresses would open the host's services, such as sshd, through a published port.
 func TestPublishedPortsLeadOnlyToAdmittedContainers(t *testing.T) {
 	const own, other = 0x0a400100, 0x0a400200
-	f := family{rules: &rules{Config: tunnel.Config{Network: &bpfpb.Network{Subnet: own}}}}
+	f := family{rules: &rules{Network: &bpfpb.Network{Subnet: own}}}
 	s := &bpfpb.Service{Published: []*bpfpb.PublishedPort{{Port: 8080, Target: 22, Excluded: []uint32{own + 7}}}}
 	table := dnat.Table{}
 	f.addPublished(table, s, []uint32{own, own + 1, own + 255, own + 7, other + 1, other + 2})

@@ -21,7 +21,7 @@ func TestBackupShowsItsProgress(t *testing.T) {
 		}()
 
 		var log strings.Builder
-		backup, err := followBackup(&client.App{Environment: client.Environment{Errors: &log}}, reply, func() {})
+		backup, err := followBackup(&client.App{Errors: &log}, reply, func() {})
 		if err != nil || backup.ID != "b1" || !strings.Contains(log.String(), "MiB") {
 			t.Errorf("got %+v, %v; printed %q", backup, err, log.String())
 		}
@@ -46,7 +46,7 @@ func TestARebuildDoesNotPassOverTheBackupsOfASuccessor(t *testing.T) {
 func FuzzFollowBackup(f *testing.F) {
 	f.Add(`1 2 {"id": "b1"}`)
 	f.Fuzz(func(t *testing.T, reply string) {
-		a := &client.App{Environment: client.Environment{Errors: io.Discard}}
+		a := &client.App{Errors: io.Discard}
 		want, wantErr := followBackup(a, strings.NewReader(reply), func() {})
 		got, err := followBackup(a, strings.NewReader("7\n"+reply), func() {})
 		if got.ID != want.ID || (err == nil) != (wantErr == nil) {
@@ -61,7 +61,7 @@ func TestAnEmptyListNamesAHostThatHasABackup(t *testing.T) {
 		u := &Unit{BackupHost: empty, Status: &api.Status{Backups: []api.BackupHost{empty, {Cell: "old", Last: last}}}}
 
 		var log strings.Builder
-		u.suggestOtherHost(&client.App{Environment: client.Environment{Errors: &log}})
+		u.suggestOtherHost(&client.App{Errors: &log})
 		if strings.Contains(log.String(), "--cell old") != want {
 			t.Errorf("with a backup at %v, printed %q", last, log.String())
 		}
@@ -80,7 +80,7 @@ func TestBackupThatStandsStillSaysWhatItWaitsFor(t *testing.T) {
 		}()
 
 		var log strings.Builder
-		a := &client.App{Environment: client.Environment{Errors: &log}}
+		a := &client.App{Errors: &log}
 		if _, err := followBackup(a, reply, a.NoteIfSlow("the bucket")); err == nil || log.String() != "waiting for the bucket\n" {
 			t.Errorf("got %v; printed %q", err, log.String())
 		}

@@ -98,7 +98,7 @@ func (s *Session) signLabels(cell string, changes map[string]string) error {
 
 	fields := map[string]string{}
 	for _, head := range g.Heads[subject] {
-		for _, field := range strings.Fields(string(head.Value)) {
+		for field := range strings.FieldsSeq(string(head.Value)) {
 			name, _, _ := strings.Cut(field, "=")
 			fields[name] = field
 		}

@@ -7,7 +7,7 @@ import (
 
 func TestSocketPathCandidates(t *testing.T) {
 	places := func(flag string, variables map[string]string) []string {
-		a := &App{Socket: flag, Environment: Environment{Variable: func(n string) string { return variables[n] }}}
+		a := &App{Socket: flag, Variable: func(n string) string { return variables[n] }}
 		return a.SocketPaths()
 	}
 

@@ -59,9 +59,9 @@ func TestRejectedConnectionReportsReason(t *testing.T) {
 // The error must not suggest chmod for a device or directory.
 func TestOperatorKeyIsAFile(t *testing.T) {
 	for _, path := range []string{"/dev/null", t.TempDir()} {
-		a := &App{Environment: Environment{Variable: func(name string) string {
+		a := &App{Variable: func(name string) string {
 			return map[string]string{EnvironmentOperatorKey: path}[name]
-		}}}
+		}}
 		if _, err := OperatorKey(a); err == nil || !strings.Contains(err.Error(), "not a regular file") ||
 			strings.Contains(err.Error(), "chmod") {
 			t.Errorf("%s: %v", path, err)

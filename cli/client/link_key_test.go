@@ -18,7 +18,7 @@ func TestRootFallsBackToTheLinksKeyAndRecords(t *testing.T) {
 
 	variables := map[string]string{"HOME": t.TempDir(), "COLLOID_DIR": t.TempDir()}
 	newApp := func(isRoot bool) *App {
-		return &App{Environment: Environment{Root: isRoot, Variable: func(name string) string { return variables[name] }}}
+		return &App{Root: isRoot, Variable: func(name string) string { return variables[name] }}
 	}
 	signer := func(isRoot bool) (key trust.Key) {
 		if private, err := OperatorKey(newApp(isRoot)); err == nil {

@@ -21,7 +21,7 @@ func underSudo(t *testing.T) (a *App, home string) {
 	}
 
 	variables := map[string]string{"HOME": home, "COLLOID_DIR": t.TempDir()}
-	return &App{Environment: Environment{Root: true, Variable: func(name string) string { return variables[name] }}}, home
+	return &App{Root: true, Variable: func(name string) string { return variables[name] }}, home
 }
 
 // saveAll writes one file of each kind, and returns the errors.

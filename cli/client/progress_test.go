@@ -28,7 +28,7 @@ func TestWaitGivesUpOnlyWithoutProgressOrAtTheUsersLimit(t *testing.T) {
 func TestProgressShowsBytesRateAndTimeLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		p := (&App{Environment: Environment{Errors: &log}}).NewProgress("copying", 0)
+		p := (&App{Errors: &log}).NewProgress("copying", 0)
 		for second := range uint64(21) {
 			p.Show(second<<21, 30<<20)
 			time.Sleep(time.Second)

@@ -53,7 +53,7 @@ func RecordOfMove(spec *workload.Spec) *PushedImage {
 		return nil
 	}
 
-	record := &PushedImage{Resolved: operator.Resolved{Digest: ImageDigest(spec), Loaded: true}, Origin: OriginTraced}
+	record := &PushedImage{Digest: ImageDigest(spec), Loaded: true, Origin: OriginTraced}
 	if spec.MovedImage.IsPulled() {
 		record.RegistryDigests = []string{fmt.Sprintf("sha256:%x", spec.MovedImage.RegistryDigest)}
 	}

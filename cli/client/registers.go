@@ -99,7 +99,7 @@ func (r *Registers) read(keys []string) error {
 
 // Get returns the values of a key. One that was not read has none, and cannot be written.
 func (r *Registers) Get(key string) *Stored {
-	return cmp.Or(r.stored[key], &Stored{entries: entries{Key: key}})
+	return cmp.Or(r.stored[key], &Stored{Key: key})
 }
 
 // All returns the keys that were read, in order. Some may be deleted or missing.

@@ -68,7 +68,7 @@ func (s *Session) Signer(v *verify.Verified) (*Signer, error) {
 // Draft returns an unsigned statement that supersedes the current ones.
 func (g *Signer) Draft(subject string, value []byte) *trust.Statement {
 	s := &trust.Statement{Subject: subject, Value: value,
-		Header: trust.Header{Cluster: g.Cluster, Epoch: g.Epoch, Cell: g.Cell, Revision: max(g.Now, g.Floor(subject)+1)}}
+		Cluster: g.Cluster, Epoch: g.Epoch, Cell: g.Cell, Revision: max(g.Now, g.Floor(subject)+1)}
 	s.Supersede(g.Heads[subject])
 	s.Stamp = trust.ID(s.Revision)
 	for _, head := range g.Heads[subject] {
@@ -234,7 +234,7 @@ func (s *Session) compact() error {
 
 	var drafts []*trust.Statement
 	for _, r := range existing.Compact(o, before) {
-		draft := &trust.Statement{Header: trust.Header{Cluster: g.Cluster, Epoch: g.Epoch}}
+		draft := &trust.Statement{Cluster: g.Cluster, Epoch: g.Epoch}
 		r.Fill(draft)
 		drafts = append(drafts, draft)
 	}

@@ -36,7 +36,7 @@ func (st *Stored) CheckSigned() error {
 
 // storedIn returns the register that a cell makes of a workload's statements.
 func storedIn(v *verify.Verified, key string) *Stored {
-	st := &Stored{entries: entries{Key: key}, isChecked: true, isConcise: true}
+	st := &Stored{Key: key, isChecked: true, isConcise: true}
 	heads := v.Heads[key]
 	if len(heads) == 0 {
 		heads = v.UnsignedHeads(key)

@@ -161,7 +161,7 @@ func (p *parser) host(text string, body []syntax.Statement) error {
 }
 
 func (p *parser) operator(name, key string, body []syntax.Statement) error {
-	o := Operator{Operator: trust.Operator{Name: name}}
+	o := Operator{Name: name}
 	err := parseKey(&o.Key, key)
 	if err != nil {
 		return err

@@ -14,7 +14,7 @@ import (
 func followForAMinute(t *testing.T, statusAt func(second uint64) *api.Status) string {
 	var log strings.Builder
 	synctest.Test(t, func(t *testing.T) {
-		s := &client.Session{App: &client.App{Environment: client.Environment{Errors: &log}}}
+		s := &client.Session{App: &client.App{Errors: &log}}
 		progress := newTransfers(s.App, 0)
 		for second := range uint64(60) {
 			progress.follow(t.Context(), s, statusAt(second), []string{"db"})

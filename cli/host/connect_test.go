@@ -12,8 +12,8 @@ import (
 
 func TestLauncherOptions(t *testing.T) {
 	libexec := fakePrograms(t)
-	a := &client.App{Environment: client.Environment{Errors: os.Stderr, Root: true,
-		Variable: func(n string) string { return map[string]string{"COLLOID_LIBEXEC": libexec}[n] }}}
+	a := &client.App{Errors: os.Stderr, Root: true,
+		Variable: func(n string) string { return map[string]string{"COLLOID_LIBEXEC": libexec}[n] }}
 	a.Cell = client.CellFlags{Directory: "/srv/c", Bind: "192.0.2.7", Joins: []string{"seed#K", "[2001:db8::1]:5"}, User: "1234"}
 	a.Cell.Config = "/srv/etc"
 

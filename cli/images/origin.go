@@ -52,8 +52,8 @@ func DigestsIn(references []string, name string) (digests []string) {
 
 // repositoryOf removes the tag from an image's name.
 func repositoryOf(name string) string {
-	tagged := client.WithTag(name)
-	return tagged[:strings.LastIndexByte(tagged, ':')]
+	repository, _, _ := strings.CutLast(client.WithTag(name), ":")
+	return repository
 }
 
 // splitName returns the registry and the repository of an image's name, as Docker completes them. Both are "" for an invalid name.

@@ -13,7 +13,7 @@ func TestImagesStayOutOfTmp(t *testing.T) {
 	}
 
 	for chosen, want := range map[string]string{"": "/var/tmp", "/tmp": "/var/tmp", "/tmp/user/1000": "/var/tmp", "/srv/big": "/srv/big"} {
-		a := &client.App{Environment: client.Environment{Variable: func(string) string { return chosen }}}
+		a := &client.App{Variable: func(string) string { return chosen }}
 		if got := spoolDirectory(a); got != want {
 			t.Errorf("with TMPDIR=%s, images go to %s, want %s", chosen, got, want)
 		}

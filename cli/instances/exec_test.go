@@ -152,7 +152,7 @@ func TestTheEndOfInputReachesATerminal(t *testing.T) {
 			go func() {
 				defer server.Close()
 				x := &execution{
-					app: &client.App{Environment: client.Environment{Input: strings.NewReader(input)}}, inputWindow: newInputWindow(),
+					app: &client.App{Input: strings.NewReader(input)}, inputWindow: newInputWindow(),
 					request: &attach.Request{Terminal: terminal}, frames: attach.NewWriter(server),
 				}
 				x.passInput()

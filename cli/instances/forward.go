@@ -33,7 +33,7 @@ func runBuiltIn(ctx context.Context, a *client.App, name string, request *attach
 		s.Close()
 		replica = target
 		said := &remarks{}
-		own := &client.App{Environment: client.Environment{Input: connection, Output: io.Discard, Errors: said}}
+		own := &client.App{Input: connection, Output: io.Discard, Errors: said}
 
 		x := &execution{app: own, stream: stream, frames: attach.NewWriter(stream), name: target.Name(), request: request}
 		if connection != nil {

@@ -13,7 +13,7 @@ func TestInterruptWithBlockedOutput(t *testing.T) {
 	testenv.Full(t)
 	_, write := io.Pipe()
 	code := make(chan int, 1)
-	a := &client.App{Environment: client.Environment{Errors: write, Abandon: func(status int) { code <- status }}}
+	a := &client.App{Errors: write, Abandon: func(status int) { code <- status }}
 	x := &execution{app: a, name: "web/0"}
 	begin := time.Now()
 	x.forceExit(make(chan struct{}), exitLost)

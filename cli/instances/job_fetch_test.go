@@ -16,7 +16,7 @@ func TestJobShowsItsFetchUntilItsFirstOutput(t *testing.T) {
 		status := &api.Status{Workloads: []api.WorkloadStatus{{Key: "job.a", Instances: []api.InstanceInfo{instance}}}}
 
 		var log strings.Builder
-		fetch := newJobFetch(&client.App{Environment: client.Environment{Errors: &log}}, "job.a")
+		fetch := newJobFetch(&client.App{Errors: &log}, "job.a")
 		for range 2 {
 			time.Sleep(time.Minute)
 			fetch.show(status)

@@ -37,7 +37,7 @@ func TestRedirectedDataIsForwardedWithoutATerminal(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		a := &client.App{Environment: client.Environment{Input: test.input, Output: test.output}}
+		a := &client.App{Input: test.input, Output: test.output}
 		if flags.Input != test.forwards || flags.WantsTerminal(a) != test.hasTerminal {
 			t.Errorf("%+v: forwards input: %v, has a terminal: %v", test, flags.Input, flags.WantsTerminal(a))
 		}

@@ -103,7 +103,7 @@ func TestAVolumeIsLiveAtOnePath(t *testing.T) {
 		{"other", "/opt/app/data/logs", "`host`"},
 		{"other", "/opt/other", ""},
 	} {
-		fill := &plan.Fill{Source: workload.Fill{Volume: test.volume, Directory: test.path, IsOnHost: true}, Use: plan.Use{IsNew: true}}
+		fill := &plan.Fill{Source: workload.Fill{Volume: test.volume, Directory: test.path, IsOnHost: true}, IsNew: true}
 		if got := misplacement(list, fill, func(string) bool { return true }); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
 			t.Errorf("%s at %s: got %q, want %q", test.volume, test.path, got, test.want)
 		}

@@ -12,7 +12,7 @@ import (
 // Cell c has replica 1, and the others replica 0.
 func listOf(text string) *api.Status {
 	w := api.WorkloadStatus{Key: "spread.web"}
-	for _, word := range strings.Fields(text) {
+	for word := range strings.FieldsSeq(text) {
 		info := api.InstanceInfo{Cell: word[:1], Digest: word[1:2], State: "ready"}
 		if info.Cell == "c" {
 			info.Slot = 1

@@ -44,7 +44,7 @@ func TestLogsCannotDriveTheTerminal(t *testing.T) {
 // Stored lines are sorted by time with fragments joined; later lines print as they arrive. A reopened log resumes.
 func TestLinesOfReplicasAreMerged(t *testing.T) {
 	var output bytes.Buffer
-	a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
+	a := &client.App{Output: &output, Errors: &output, Variable: func(string) string { return "" }}
 	f := &Follower{app: a, printer: newLogPrinter(a, false)}
 	f.printer.gathering = true
 	newSource := func(index int, host string) *source {
@@ -80,7 +80,7 @@ func TestRemovedInstanceDoesNotFailTheHistory(t *testing.T) {
 		{notFound: true, wantFailure: true},
 	} {
 		var output bytes.Buffer
-		a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
+		a := &client.App{Output: &output, Errors: &output, Variable: func(string) string { return "" }}
 		f := &Follower{app: a, printer: newLogPrinter(a, false), History: c.history}
 
 		f.ended(&source{replica: client.Replica{Key: "spread.web"}}, &client.Refused{Reason: "refused", NotFound: c.notFound})
@@ -93,7 +93,7 @@ func TestRemovedInstanceDoesNotFailTheHistory(t *testing.T) {
 // A split line counts as one line when a log is resumed.
 func TestPartsOfALineAreSkippedTogether(t *testing.T) {
 	var output bytes.Buffer
-	a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
+	a := &client.App{Output: &output, Errors: &output, Variable: func(string) string { return "" }}
 	f := &Follower{app: a, printer: newLogPrinter(a, false)}
 	f.printer.single = true
 
@@ -116,7 +116,7 @@ func TestPartsOfALineAreSkippedTogether(t *testing.T) {
 // A single replica's output is verbatim, and its replacement's output starts on a new line.
 func TestSingleReplicaLogIsVerbatim(t *testing.T) {
 	var output bytes.Buffer
-	a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
+	a := &client.App{Output: &output, Errors: &output, Variable: func(string) string { return "" }}
 	f := &Follower{app: a, printer: newLogPrinter(a, false)}
 	f.printer.single = true
 	one, two := &source{replica: client.Replica{Key: "spread.web"}}, &source{replica: client.Replica{Key: "spread.web"}}
@@ -136,7 +136,7 @@ func TestSingleReplicaLogIsVerbatim(t *testing.T) {
 
 func TestGapsInTheLogs(t *testing.T) {
 	var output bytes.Buffer
-	a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
+	a := &client.App{Output: &output, Errors: &output, Variable: func(string) string { return "" }}
 	f := &Follower{app: a, printer: newLogPrinter(a, false), History: true}
 
 	f.warnOfUnaskedCells(&api.Status{Cells: []api.CellInfo{{State: api.MemberGone}}})

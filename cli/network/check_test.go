@@ -131,7 +131,7 @@ func TestCellsShowPaths(t *testing.T) {
 	for _, want := range []string{"REACH PATH RTT", "public direct 20.35ms", "punched punched - 0.5s ago",
 		"suspect (no new work)|suspect", "relayed relayed via 00000000", "dead - none"} {
 		found := false
-		for _, one := range strings.Split(want, "|") {
+		for one := range strings.SplitSeq(want, "|") {
 			found = found || strings.Contains(squeeze(r.Output), one)
 		}
 		if !found {

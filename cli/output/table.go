@@ -17,8 +17,7 @@ import (
 
 // WithoutPath returns the cause of a file error without its path.
 func WithoutPath(err error) string {
-	var of *fs.PathError
-	if errors.As(err, &of) {
+	if of, ok := errors.AsType[*fs.PathError](err); ok {
 		err = of.Err
 	}
 	return err.Error()

@@ -54,14 +54,14 @@ func (p *planner) take(e Edit, stored Stored) {
 		spec.RestoreID = stored.latest().RestoreID
 	}
 
-	st := &Step{Desired: Desired{Key: e.Key, Spec: spec, Launch: chosen.Launch, Origin: FromCluster}}
+	st := &Step{Key: e.Key, Spec: spec, Launch: chosen.Launch, Origin: FromCluster}
 	p.addStep(st)
 	p.compare(st)
 }
 
 func (p *planner) editStored(e Edit, stored Stored) {
 	applied, w := stored.latest(), p.view.statusOf(e.Key)
-	st := &Step{Desired: Desired{Key: e.Key, Spec: clone(applied), Origin: FromCluster}, Result: Conflict}
+	st := &Step{Key: e.Key, Spec: clone(applied), Origin: FromCluster, Result: Conflict}
 	p.addStep(st)
 	if stored.inConflict() {
 		return

@@ -14,7 +14,7 @@ func TestOnlyAnAdminSignsAProxyDuringAnUpgrade(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	proxy := &Step{Desired: Desired{Key: blocks[0].Key(), Spec: blocks[0].Spec}}
+	proxy := &Step{Key: blocks[0].Key(), Spec: blocks[0].Spec}
 	for _, row := range []struct {
 		operator  trust.Operator
 		other     string

@@ -251,11 +251,11 @@ func TestAdviceForTheDatabaseOfASite(t *testing.T) {
 		Project: "shop", Image: "docker.io/library/postgres:17@sha256:00", DockerCompatible: true, Volumes: []workload.Volume{{Name: "data"}},
 	}
 	web := &workload.Spec{Project: "shop"}
-	steps := []*Step{{Desired: Desired{Key: "stateful.shop-db", Spec: database}}, {Desired: Desired{Key: "spread.shop-web", Spec: web}}}
+	steps := []*Step{{Key: "stateful.shop-db", Spec: database}, {Key: "spread.shop-web", Spec: web}}
 
 	expect := func(wantsCheck, wantsDependency bool) {
 		t.Helper()
-		got := strings.Join(adviseOnDatabase(&judge{planner: &planner{Plan: Plan{Steps: steps}}}, steps[0]), "\n")
+		got := strings.Join(adviseOnDatabase(&judge{planner: &planner{Steps: steps}}, steps[0]), "\n")
 		if strings.Contains(got, "pg_isready") != wantsCheck || strings.Contains(got, "depends_on: {db:") != wantsDependency {
 			t.Errorf("got %q", got)
 		}
@@ -266,7 +266,7 @@ func TestAdviceForTheDatabaseOfASite(t *testing.T) {
 	expect(true, true)
 
 	worker := &workload.Spec{Project: "shop", DependsOn: []workload.Dependency{{Name: "shop-db"}}}
-	steps = append(steps, &Step{Desired: Desired{Key: "spread.shop-worker", Spec: worker}})
+	steps = append(steps, &Step{Key: "spread.shop-worker", Spec: worker})
 	expect(true, true)
 	web.DependsOn = []workload.Dependency{{Name: "shop-worker"}}
 	expect(true, false)

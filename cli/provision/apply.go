@@ -11,7 +11,7 @@ import (
 
 // DiffCommand returns `colloid cluster diff`.
 func DiffCommand(a *client.App) *cobra.Command {
-	o := options{consent: consent{dryRun: true}, setsUpHosts: true, isExact: true}
+	o := options{dryRun: true, setsUpHosts: true, isExact: true}
 	command := &cobra.Command{
 		Use:   "diff",
 		Short: "Show how the hosts differ from the cluster file",

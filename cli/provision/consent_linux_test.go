@@ -25,7 +25,7 @@ func TestCommandThatHasActedAsksOnlyAboutOtherChanges(t *testing.T) {
 		}
 
 		var screen strings.Builder
-		a := &client.App{Environment: client.Environment{Input: terminal, Errors: &screen}}
+		a := &client.App{Input: terminal, Errors: &screen}
 		proceeds, err := (&consent{done: done, onlyCompletes: c.onlyCompletes}).confirm(a, c.risks)
 
 		if proceeds == c.asks || strings.Contains(screen.String(), done) != c.asks {

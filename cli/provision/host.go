@@ -149,7 +149,7 @@ func (h *plannedHost) managed(cell, policy string) []string {
 
 // writeRecord notes on the host that it matches a cluster file.
 func (h *plannedHost) writeRecord(ctx context.Context, f *clusterfile.File) error {
-	text, err := json.Marshal(record{Record: applied.Record{Digests: h.digests}, Text: f.String(), Secrets: h.secrets})
+	text, err := json.Marshal(record{Digests: h.digests, Text: f.String(), Secrets: h.secrets})
 	if err != nil {
 		return err
 	}

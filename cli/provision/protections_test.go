@@ -19,7 +19,7 @@ func TestScriptNeedsYesToEndAProtection(t *testing.T) {
 		{yes: true, warns: true, proceeds: true},
 	} {
 		var messages strings.Builder
-		a := &client.App{Environment: client.Environment{Input: strings.NewReader(""), Errors: &messages}}
+		a := &client.App{Input: strings.NewReader(""), Errors: &messages}
 		changed := []*file{{name: "notifyd.policy", old: first + second, text: c.remaining}}
 
 		proceeds, _ := (&consent{yes: c.yes}).confirm(a, endedProtections(changed))

@@ -135,7 +135,7 @@ again with --finish if it has ended early. If the host that reads the backup is 
 func Lost(ctx context.Context, s *client.Session, backup, cell string, yes bool) error {
 	r := &restoreRun{
 		batch: newBatch(ctx, s, Options{Wait: true, Timeout: 10 * time.Minute}), app: s.App,
-		choice: choice{from: backup, cell: cell, isRebuild: true}, yes: yes, keepsExisting: true,
+		from: backup, cell: cell, isRebuild: true, yes: yes, keepsExisting: true,
 	}
 	if err := r.chooseBackups(); err != nil {
 		return err

@@ -223,7 +223,7 @@ func (p *restorePlan) record(s *client.Session, outcome workload.RestorePhase) (
 	}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		encoded, _ := workload.Encode(specs[key]) // it has been written
-		d.Steps = append(d.Steps, &plan.Step{Desired: plan.Desired{Key: key, Spec: specs[key]}, Encoded: encoded, Result: plan.Updated})
+		d.Steps = append(d.Steps, &plan.Step{Key: key, Spec: specs[key], Encoded: encoded, Result: plan.Updated})
 	}
 
 	d.Status, err = s.Status()

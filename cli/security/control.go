@@ -61,7 +61,7 @@ func surveyControl(s *client.Session, view *trust.Store) (*controlSurvey, error)
 
 	group.Wait()
 	survey := &controlSurvey{local: local,
-		ControlStatus: api.ControlStatus{Enabled: view.Controlled(), Epoch: view.Epoch, Members: []api.ControlMember{}}}
+		Enabled: view.Controlled(), Epoch: view.Epoch, Members: []api.ControlMember{}}
 	for i, reply := range replies {
 		m := api.ControlMember{Cell: members[i].Cell().String(), Address: members[i].Address, State: "idle"}
 		cell, _ := client.FindCell(local.Cells, m.Cell)

@@ -22,7 +22,7 @@ func TestRootGivesAnAccountOnlyTheKeysInItsConfiguration(t *testing.T) {
 	}
 
 	variables := map[string]string{"HOME": home}
-	a := &client.App{Environment: client.Environment{Errors: io.Discard, Variable: func(name string) string { return variables[name] }}}
+	a := &client.App{Errors: io.Discard, Variable: func(name string) string { return variables[name] }}
 	named := filepath.Join(home, "named.key")
 	_, ownErr := EnsureOperatorKey(a)
 	_, namedErr := createRootKey(a, named)

@@ -39,7 +39,7 @@ func TestRecoveryListsTheChangesOfARemovedKey(t *testing.T) {
 		}
 	}
 
-	old := &trust.View{Store: trust.Store{Cluster: 1}}
+	old := &trust.View{Cluster: 1}
 	old.Pin(trusttest.Key("root"))
 	must(roster(trusttest.Roster("root", 1, 1, "ci")).addTo(&old.Store))
 	_, err := old.Add(trusttest.Sign(&old.Store, "admin", "spread.web", nil))
@@ -49,7 +49,7 @@ func TestRecoveryListsTheChangesOfARemovedKey(t *testing.T) {
 	var messages strings.Builder
 	home := t.TempDir()
 	variables := map[string]string{"HOME": home, client.EnvironmentOperatorKey: filepath.Join(home, "key")}
-	a := &client.App{Environment: client.Environment{Errors: &messages, Variable: func(name string) string { return variables[name] }}}
+	a := &client.App{Errors: &messages, Variable: func(name string) string { return variables[name] }}
 	must(writeKey(a, variables[client.EnvironmentOperatorKey], trusttest.Private("bob")))
 
 	t.Chdir(home) // keeps the path of the socket short

@@ -23,7 +23,7 @@ func TestRevokeProtectsTheMajorityOfAVolume(t *testing.T) {
 func TestRootKeyNeedsANewFileInAnExistingDirectory(t *testing.T) {
 	directory := t.TempDir()
 	for i, name := range []string{"key", "key", "missing/key"} {
-		if _, err := createRootKey(&client.App{Environment: client.Environment{Variable: os.Getenv}}, filepath.Join(directory, name)); (err == nil) != (i == 0) {
+		if _, err := createRootKey(&client.App{Variable: os.Getenv}, filepath.Join(directory, name)); (err == nil) != (i == 0) {
 			t.Errorf("step %d, %s: %v", i, name, err)
 		}
 	}

@@ -290,7 +290,7 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 			return err
 		}
 		next := trust.PublicKey(root)
-		s := &trust.Statement{Subject: trust.SubjectRoot, Value: next[:], Header: trust.Header{Cluster: l.Cluster, Revision: epoch}}
+		s := &trust.Statement{Subject: trust.SubjectRoot, Value: next[:], Cluster: l.Cluster, Revision: epoch}
 		chain, err = append(chain, s), s.Sign(previous)
 	}
 

@@ -56,7 +56,7 @@ func Pinned(root trust.Key, prefix string, view *trust.View) *Verified {
 
 // Empty returns the state of a view's cluster before its first roster.
 func Empty(view *trust.View) *Verified {
-	return &Verified{Store: trust.Store{Cluster: view.Cluster}, localCell: view.Cell, isChecked: true}
+	return &Verified{Cluster: view.Cluster, localCell: view.Cell, isChecked: true}
 }
 
 // IsChecked reports whether the statements come from this package. Nothing may be signed on the basis of others.

@@ -9,7 +9,6 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -48,7 +47,7 @@ func (c *Client) borrow() (release func(), err error) {
 		}
 
 		// A new cluster may lack the labels or the host policy that the workload needs.
-		reason := (&Fill{Use: plan.Use{Workloads: c.Workloads}}).whyUnused(c.status)
+		reason := (&Fill{Workloads: c.Workloads}).whyUnused(c.status)
 		if reason == "" {
 			reason = c.problems()
 		}

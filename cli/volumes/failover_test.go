@@ -10,7 +10,7 @@ import (
 )
 
 func TestARescueWarnsOfAMixtureAndNamesTheRepairBeforeTheBackup(t *testing.T) {
-	c := &Client{VolumeStatus: api.VolumeStatus{Name: "db-0", LastBackup: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}}
+	c := &Client{Name: "db-0", LastBackup: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
 	for _, successor := range []api.VolumeReplica{{Damaged: true}, {Mixed: true}} {
 		text := c.describeLoss(successor)
 		first, rest, _ := strings.Cut(text, "fsck")
@@ -53,7 +53,7 @@ func TestARemovalThatLeavesTwoReplicasWarns(t *testing.T) {
 
 	for hosts, want := range map[string]bool{"a b": true, "a b c": true, "a b d": false} {
 		var text strings.Builder
-		app := &client.App{Environment: client.Environment{Errors: &text}}
+		app := &client.App{Errors: &text}
 		WarnOfTwoReplicas(app, &api.Status{SyncCells: strings.Fields(hosts), Volumes: []api.VolumeStatus{v}}, "c")
 		if strings.Contains(text.String(), "writes alone") != want {
 			t.Errorf("with the hosts %s: got %q", hosts, &text)

@@ -12,7 +12,6 @@ import (
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/testenv"
-	"colloid.net/internal/workload"
 )
 
 func TestImportOfASensitivePathNeedsConfirmation(t *testing.T) {
@@ -22,7 +21,7 @@ func TestImportOfASensitivePathNeedsConfirmation(t *testing.T) {
 	isRoot := os.Geteuid() == 0
 
 	for name, mayBeAllowed := range map[string]bool{directory + "/.ssh": true, directory + "/config": isRoot, "/etc": false, "/var": false} {
-		f := Fill{Fill: workload.Fill{Directory: name}}
+		f := Fill{Directory: name}
 		if _, err := f.typeHere(); err == nil {
 			t.Errorf("%s is imported without a question", name)
 		}
@@ -41,7 +40,7 @@ func TestImportFollowsNoLinkOfAContainer(t *testing.T) {
 	os.Lchown(blog+"/uploads", 65534, 65534) // fails unless it is root's
 
 	for _, name := range []string{blog + "/uploads", blog + "/uploads/2026"} {
-		f := Fill{Fill: workload.Fill{Directory: name}, Import: Import{Allowed: []string{name}}}
+		f := Fill{Directory: name, Import: Import{Allowed: []string{name}}}
 		if _, err := f.typeHere(); err == nil {
 			t.Errorf("%s is imported", name)
 		}

@@ -78,7 +78,7 @@ func (s *Snapshot) IsReplicated(v *api.VolumeStatus) bool {
 
 // clientOf returns a client for a volume whose streams are confined by a prefix such as api.VolumeStreamOwn.
 func clientOf(ctx context.Context, s *client.Session, prefix, name string, timeout time.Duration) *Client {
-	return &Client{VolumeStatus: api.VolumeStatus{Name: name}, ctx: ctx, app: s.App, session: s, stream: prefix + name,
+	return &Client{Name: name, ctx: ctx, app: s.App, session: s, stream: prefix + name,
 		timeout: timeout}
 }
 

@@ -14,7 +14,7 @@ func TestRemovalIsSuggestedOnlyForAnUnusedVolume(t *testing.T) {
 
 	for deleted := range len(users) + 1 {
 		var messages strings.Builder
-		NoteKeptVolumes(&client.App{Environment: client.Environment{Errors: &messages}}, status, users[:deleted])
+		NoteKeptVolumes(&client.App{Errors: &messages}, status, users[:deleted])
 		if strings.Contains(messages.String(), "volumes rm") != (deleted == len(users)) {
 			t.Errorf("after deleting %q: %q", users[:deleted], messages.String())
 		}
@@ -24,7 +24,7 @@ func TestRemovalIsSuggestedOnlyForAnUnusedVolume(t *testing.T) {
 func TestImportOfUnknownSizeWarns(t *testing.T) {
 	for size, warns := range map[uint64]bool{0: true, 1024: false} {
 		var messages strings.Builder
-		c := &Client{app: &client.App{Environment: client.Environment{Errors: &messages}}}
+		c := &Client{app: &client.App{Errors: &messages}}
 		c.Replication = api.ReplicationSync
 
 		c.warnOfUnknownSize(size)
@@ -59,7 +59,7 @@ func TestADepartureWarnsOnceForAllVolumes(t *testing.T) {
 		status := &api.Status{Volumes: []api.VolumeStatus{{Name: "db-0", Replicas: replicas}, {Name: "web-0", Replicas: replicas}}}
 
 		var messages strings.Builder
-		NoteDeparture(&client.App{Environment: client.Environment{Errors: &messages}}, status, "a")
+		NoteDeparture(&client.App{Errors: &messages}, status, "a")
 		if text := messages.String(); strings.Count(text, "warning") != 1 || !strings.Contains(text, "db-0, web-0") {
 			t.Errorf("got %q", text)
 		}

@@ -66,7 +66,7 @@ func TestAFirstDeployRefusesADirectoryThatItCannotAttach(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			project, change := firstDeploy(t, test.keys, test.use, test.result)
 			variables := map[string]string{"COLLOID_SOCKET": clitest.New(t).Socket, paths.EnvironmentDirectory: t.TempDir()}
-			a := &client.App{Environment: client.Environment{Errors: io.Discard, Variable: func(name string) string { return variables[name] }}}
+			a := &client.App{Errors: io.Discard, Variable: func(name string) string { return variables[name] }}
 			a.Accepted = test.accepted
 
 			var refusals []accept.Refusal

@@ -139,7 +139,7 @@ func RecordCopies(ctx context.Context, a *client.App, project *compose.Project) 
 
 	var steps []*plan.Step
 	for _, d := range all {
-		st := &plan.Step{Desired: plan.Desired{Key: deploy.KeyOf(p.stored, d.Name())}}
+		st := &plan.Step{Key: deploy.KeyOf(p.stored, d.Name())}
 		st.Spec = p.stored[st.Key]
 		for _, c := range d.Copies {
 			if c.Consent == plan.ConsentGiven {

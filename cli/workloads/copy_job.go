@@ -138,5 +138,5 @@ func copyJobOf(key string, service *workload.Spec) *draft {
 	job.Reserve = workload.Reservation{}
 	job.NetworkMode, job.HostNetwork, job.Networks = workload.NetworkNone, "", nil
 	job.ReadOnlyRoot = true // a link must not lead the copy into a layer that is about to be discarded
-	return &draft{Desired: plan.Desired{Key: block.Key(), Spec: job}}
+	return &draft{Key: block.Key(), Spec: job}
 }

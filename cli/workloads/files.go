@@ -294,7 +294,7 @@ func loadFiles(a *client.App, flags fileFlags) (all []draft, placed *placedProje
 
 // named prepares a block for commands that need only its key.
 func named(block workload.Block) (draft, error) {
-	return draft{Desired: plan.Desired{Key: block.Key(), Place: placeOf(block)}}, nil
+	return draft{Key: block.Key(), Place: placeOf(block)}, nil
 }
 
 func placeOf(block workload.Block) string {
@@ -367,7 +367,7 @@ func unusedVariables(variables map[string]string, used map[string]bool, files []
 }
 
 func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (draft, error) {
-	d := draft{Desired: plan.Desired{Key: block.Key(), Spec: block.Spec, Place: placeOf(block)}}
+	d := draft{Key: block.Key(), Spec: block.Spec, Place: placeOf(block)}
 	if err := d.Spec.CheckSupported(); err != nil {
 		return d, fmt.Errorf("%s: %s: %w", d.Place, d.Name(), err)
 	}

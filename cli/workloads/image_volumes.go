@@ -201,7 +201,7 @@ func findVolume(spec *workload.Spec, name string) *workload.Volume {
 // addImageVolume changes a service as a line under `volumes` would. group counts only if the service has no other volume.
 func (d *draft) addImageVolume(name, path, group string) {
 	spec := d.Spec
-	spec.Volumes = append(spec.Volumes, workload.Volume{Name: name, MountPath: path, VolumeOrigin: workload.VolumeOrigin{Anonymous: workload.AnonymousImage}})
+	spec.Volumes = append(spec.Volumes, workload.Volume{Name: name, MountPath: path, Anonymous: workload.AnonymousImage})
 	spec.Group = cmp.Or(spec.Group, group)
 	spec.Stateful = true
 	spec.Oversubscribe = false

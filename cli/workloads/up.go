@@ -34,7 +34,7 @@ type upFlags struct {
 
 // UpCommand returns `colloid up`.
 func UpCommand(a *client.App, copier Copier) *cobra.Command {
-	f := upFlags{applyFlags: applyFlags{copier: copier}, files: fileFlags{quiet: true}}
+	f := upFlags{copier: copier, files: fileFlags{quiet: true}}
 	f.Wait.LikeCompose = true
 	command := &cobra.Command{
 		Use:   "up [SERVICE...]",

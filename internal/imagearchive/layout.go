@@ -4,7 +4,6 @@ import (
 	"archive/tar"
 	"encoding/json"
 
-	specs "github.com/opencontainers/image-spec/specs-go"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
@@ -16,7 +15,7 @@ func BeginLayout(archive *tar.Writer, name string, manifest ocispec.Descriptor) 
 	}
 
 	manifest.Annotations = map[string]string{ocispec.AnnotationRefName: name}
-	index := ocispec.Index{Versioned: specs.Versioned{SchemaVersion: 2}, Manifests: []ocispec.Descriptor{manifest}}
+	index := ocispec.Index{SchemaVersion: 2, Manifests: []ocispec.Descriptor{manifest}}
 	return writeDocument(archive, ocispec.ImageIndexFile, index)
 }
 

@@ -108,7 +108,7 @@ func (l *Store) AuthorizeChange(operator Key, key string, spec []byte) error {
 		return fmt.Errorf("key %.16s is disabled", operator)
 	}
 
-	s := &Statement{Header: Header{Cluster: l.Cluster, Epoch: l.Epoch, Signer: operator}, Subject: key, Value: spec}
+	s := &Statement{Cluster: l.Cluster, Epoch: l.Epoch, Signer: operator, Subject: key, Value: spec}
 	if err := firstFailure(l.checks(s, false)); err != nil {
 		return err
 	}

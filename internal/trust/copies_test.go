@@ -13,7 +13,7 @@ func TestDeployKeyCopiesAndDeletesOnlyWithTheRight(t *testing.T) {
 
 	holding := func(from string) *Statement {
 		value, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Image: "a", Replicas: 1,
-			State: workload.State{RestoreID: 1, Restore: workload.Restore{Phase: workload.RestoreReplacing, From: from}}})
+			RestoreID: 1, Restore: workload.Restore{Phase: workload.RestoreReplacing, From: from}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,7 +14,7 @@ import (
 
 // Disabling returns the unsigned statement that disables a key in all epochs before the one that removes it.
 func Disabling(cluster ID, key Key, removedIn uint64) *Statement {
-	return &Statement{Subject: PrefixDisabled + key.String(), Header: Header{Cluster: cluster, Epoch: removedIn, Revision: 1}}
+	return &Statement{Subject: PrefixDisabled + key.String(), Cluster: cluster, Epoch: removedIn, Revision: 1}
 }
 
 // Disables reports whether s comes from Disabling.

@@ -210,7 +210,7 @@ func TestAdminCanSupersedeEveryRevisionOfADeployKey(t *testing.T) {
 		_, _ = l.Add(sign(l, "shop", key, encode(t, workload.Spec{}), func(s *trust.Statement) { s.Revision = revision }))
 		_, _ = l.Add(sign(l, "shop", "", nil, trust.Range{First: key, Last: key, Floor: revision - 1}.Fill))
 
-		deletion := &trust.Statement{Subject: key, Header: trust.Header{Cluster: 7, Epoch: 2, Revision: l.Floor(key) + 1}}
+		deletion := &trust.Statement{Subject: key, Cluster: 7, Epoch: 2, Revision: l.Floor(key) + 1}
 		deletion.Supersede(l.Heads[key])
 		if err := deletion.Sign(trusttest.Private("admin")); err != nil {
 			t.Fatalf("delete revision %d: %v", revision, err)

@@ -94,17 +94,17 @@ func recordSpecs(t *testing.T, path string) {
 	}
 
 	add("job.once", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever,
-		State: State{Run: 3, Client: ClientDigest("token"), FilesOf: "stateful.redis"}}).Text = ""
-	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedReplicas: 2}, Generation: 4}}).Text = ""
-	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", State: State{Stop: Stop{StoppedEveryCell: true, Down: true}}}).Text = ""
+		Run: 3, Client: ClientDigest("token"), FilesOf: "stateful.redis"}).Text = ""
+	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedReplicas: 2, Generation: 4}).Text = ""
+	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedEveryCell: true, Down: true}).Text = ""
 	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1,
-		State:     State{Edition: 1, Direct: true, Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, Stop: Stop{LastCells: []uint64{3}}, MovedImage: MovedImage{Digest: [32]byte{6}}},
+		Edition: 1, Direct: true, Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, LastCells: []uint64{3}, MovedImage: MovedImage{Digest: [32]byte{6}},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("spread.edited", (&Spec{Runtime: RuntimeOCI, Image: "a", EnvironmentDigest: [32]byte{1}}).Edited([32]byte{2}, true)).Text = ""
 	add("stateful.synchronous", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}}).Text = ""
-	add("spread.restored", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, State: State{RestoreID: 6,
-		Restore: Restore{Phase: RestoreDone, Run: 7, Plan: [32]byte{8}, From: "shop", Snapshot: [32]byte{9}, Slot: 1}}}).Text = ""
+	add("spread.restored", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, RestoreID: 6,
+		Restore: Restore{Phase: RestoreDone, Run: 7, Plan: [32]byte{8}, From: "shop", Snapshot: [32]byte{9}, Slot: 1}}).Text = ""
 
 	random := rapid.Custom(func(t *rapid.T) Block {
 		key, spec := drawSpec(t)

@@ -12,14 +12,14 @@ func TestMovedImageLastsAsLongAsTheImageLine(t *testing.T) {
 		"changed line": {image: "db:2"},
 		"another move": {image: "db:1", own: second, want: second},
 	} {
-		next := &Spec{Image: c.image, State: State{MovedImage: c.own}}
-		next.Inherit(&Spec{Image: "db:1", State: State{MovedImage: first}})
+		next := &Spec{Image: c.image, MovedImage: c.own}
+		next.Inherit(&Spec{Image: "db:1", MovedImage: first})
 		if next.MovedImage != c.want {
 			t.Errorf("%s: got %x, want %x", name, next.MovedImage, c.want)
 		}
 	}
 
-	if back := RolledBack(&Spec{Image: "db:1", State: State{MovedImage: first}}, &Spec{Image: "db:2"}); back.MovedImage != first {
+	if back := RolledBack(&Spec{Image: "db:1", MovedImage: first}, &Spec{Image: "db:2"}); back.MovedImage != first {
 		t.Errorf("a rollback has %x", back.MovedImage)
 	}
 }

@@ -17,11 +17,11 @@ var (
 // validReference reports whether reference is [HOST[:PORT]/]NAME[:TAG], an image reference without a digest.
 func validReference(reference string) bool {
 	// A colon before a slash introduces the port of the host, not a tag.
-	if i := strings.LastIndexByte(reference, ':'); i >= 0 && !strings.Contains(reference[i:], "/") {
-		if !referenceTag.MatchString(reference[i+1:]) {
+	if repository, tag, found := strings.CutLast(reference, ":"); found && !strings.Contains(tag, "/") {
+		if !referenceTag.MatchString(tag) {
 			return false
 		}
-		reference = reference[:i]
+		reference = repository
 	}
 
 	host, name, split := strings.Cut(reference, "/")

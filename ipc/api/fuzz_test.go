@@ -37,8 +37,7 @@ func FuzzDocument(f *testing.F) {
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		var entries Entries
 		err := answering(t, reply).DoJSON(CodeGet, nil, &entries)
-		var conflict *ConflictError
-		if errors.As(err, &conflict) {
+		if conflict, ok := errors.AsType[*ConflictError](err); ok {
 			if _, err := json.Marshal(conflict.Entries); err != nil {
 				t.Fatal(err)
 			}

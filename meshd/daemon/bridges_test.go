@@ -15,7 +15,7 @@ import (
 func TestContainerBridgesAreNotAdvertised(t *testing.T) {
 	inFreshNetwork(t, func() {
 		for name, address := range map[string]string{"colloid0": "10.64.0.1/24", "docker0": "172.17.0.1/16", "br0": "192.168.5.1/24"} {
-			bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}}
+			bridge := &netlink.Bridge{Name: name}
 			parsed, err := netlink.ParseAddr(address)
 			if err == nil {
 				err = netlink.LinkAdd(bridge)

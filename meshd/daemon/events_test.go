@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"testing"
 
-	"colloid.net/ipc/api"
 	"colloid.net/meshd/report/events"
 )
 
@@ -17,7 +16,7 @@ func TestEventFileIsBoundedAndSurvivesATornLine(t *testing.T) {
 	add := func(f *eventFile, count int) {
 		for range count {
 			sequence++
-			entries = append(entries, events.Entry{Event: api.Event{Sequence: sequence, Text: "ready"}})
+			entries = append(entries, events.Entry{Sequence: sequence, Text: "ready"})
 		}
 		f.save(events.New(nil, events.Saved{Entries: entries}, nil).Since)
 	}

@@ -14,10 +14,10 @@ func TestAProjectsVolumesShareTheirInterval(t *testing.T) {
 
 	demands := map[string]*Demand{}
 	for name, test := range tests {
-		demands[name] = &Demand{Keys: []string{name}, Settings: Settings{EverySeconds: test.set}}
+		demands[name] = &Demand{Keys: []string{name}, EverySeconds: test.set}
 	}
 
-	snapshotVolume := &Demand{Keys: []string{"pages"}, Settings: Settings{EverySeconds: 60, Limits: map[string]uint64{"media": 0}}}
+	snapshotVolume := &Demand{Keys: []string{"pages"}, EverySeconds: 60, Limits: map[string]uint64{"media": 0}}
 	shareIntervals(demands, map[string]*Demand{"media": snapshotVolume}, func(key string) string { return tests[key].project })
 	for name, test := range tests {
 		if got := demands[name].EverySeconds; got != test.want {

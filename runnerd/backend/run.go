@@ -6,6 +6,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -257,8 +258,8 @@ func wasmReason(directory, otherwise string) string {
 // parseReason returns the last reason line in tail, or "".
 func parseReason(tail string) string {
 	lines := strings.Split(tail, "\n")
-	for n := len(lines) - 1; n >= 0; n-- {
-		if reason, found := strings.CutPrefix(lines[n], wasm.ReasonPrefix); found && reason != "" {
+	for _, line := range slices.Backward(lines) {
+		if reason, found := strings.CutPrefix(line, wasm.ReasonPrefix); found && reason != "" {
 			return reason
 		}
 	}

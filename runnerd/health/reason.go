@@ -20,9 +20,8 @@ func (c *Check) reason(err error, timeout time.Duration) string {
 		return printable(err.Error(), reasonMax)
 	}
 
-	var answer answerError
 	separator := ": "
-	if errors.As(err, &answer) {
+	if _, ok := errors.AsType[answerError](err); ok {
 		separator = " "
 	}
 	return printable(c.name()+separator+c.failure(err, timeout), reasonMax)

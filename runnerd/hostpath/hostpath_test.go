@@ -25,7 +25,7 @@ func newFinder(t *testing.T) *Finder {
 }
 
 func request(prefix, path string) Request {
-	return Request{HostMount: workload.HostMount{Path: path, Target: "/data"}, Grant: policy.PathGrant{Prefix: prefix}}
+	return Request{Path: path, Target: "/data", Grant: policy.PathGrant{Prefix: prefix}}
 }
 
 func TestNoPathLeadsOutOfItsPrefix(t *testing.T) {

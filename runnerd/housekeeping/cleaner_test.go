@@ -61,7 +61,7 @@ func TestRemovableImages(t *testing.T) {
 }
 
 func TestAnImageThatCannotFitRemovesNothing(t *testing.T) {
-	candidates := []candidate{{Image: image.Image{Size: 5}}, {Image: image.Image{Size: 5}}}
+	candidates := []candidate{{Size: 5}, {Size: 5}}
 	for wanted, want := range map[uint64]uint64{12: 12, 20: 20, 30: 0} {
 		if got := spaceToFree(wanted, 10, candidates); got != want {
 			t.Errorf("for an image of %d: frees %d, want %d", wanted, got, want)

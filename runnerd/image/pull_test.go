@@ -270,8 +270,8 @@ func TestPullSelectsHostArchitecture(t *testing.T) {
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	index := mutate.AppendManifests(empty.Index,
-		mutate.IndexAddendum{Add: small(t, "s390x", "wrong"), Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: "s390x"}}},
-		mutate.IndexAddendum{Add: small(t, runtime.GOARCH, "right"), Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: runtime.GOARCH}}})
+		mutate.IndexAddendum{Add: small(t, "s390x", "wrong"), Platform: &v1.Platform{OS: "linux", Architecture: "s390x"}},
+		mutate.IndexAddendum{Add: small(t, runtime.GOARCH, "right"), Platform: &v1.Platform{OS: "linux", Architecture: runtime.GOARCH}})
 	digest := digestOf(t, r.PushIndex(t, "x:1", index))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 
@@ -286,7 +286,7 @@ func TestPullSelectsHostArchitecture(t *testing.T) {
 	}
 
 	lonely := mutate.AppendManifests(empty.Index, mutate.IndexAddendum{Add: small(t, "s390x", "wrong"),
-		Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: "s390x"}}})
+		Platform: &v1.Platform{OS: "linux", Architecture: "s390x"}})
 	other := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	other.expectRefusal(t, r, digestOf(t, r.PushIndex(t, "x:2", lonely)), "no manifest for linux/"+runtime.GOARCH, "s390x")
 }

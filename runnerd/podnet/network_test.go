@@ -41,8 +41,7 @@ func TestMain(m *testing.M) {
 	command.Env = append(os.Environ(), environmentInside+"=1")
 	command.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	err := command.Run()
-	var ended *exec.ExitError
-	if errors.As(err, &ended) {
+	if ended, ok := errors.AsType[*exec.ExitError](err); ok {
 		os.Exit(ended.ExitCode())
 	}
 	if err != nil {

@@ -4,7 +4,6 @@
 package procfs
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -44,17 +43,17 @@ func readStat(pid int) (stat, error) {
 }
 
 func parseStat(pid int, text []byte) (stat, error) {
-	end := bytes.LastIndexByte(text, ')')
-	if end < 0 {
+	_, afterName, found := strings.CutLast(string(text), ")")
+	if !found {
 		return stat{}, errStat
 	}
 
-	fields := strings.Fields(string(text[end+1:])) // field 3 (state) is index 0
+	fields := strings.Fields(afterName) // field 3 (state) is index 0
 	if len(fields) < 20 || len(fields[0]) != 1 {
 		return stat{}, errStat
 	}
 
-	s := stat{Process: Process{PID: pid}, state: fields[0][0]}
+	s := stat{PID: pid, state: fields[0][0]}
 	var err1, err2, err3, err4, err5 error
 	s.parent, err1 = strconv.Atoi(fields[1])
 	s.session, err2 = strconv.Atoi(fields[3])

@@ -63,7 +63,7 @@ func boundCapabilities(list []string) error {
 		return err
 	}
 
-	for number := uintptr(0); number < 64; number++ {
+	for number := range uintptr(64) {
 		if slices.Contains(keep, number) {
 			continue
 		}

@@ -131,7 +131,7 @@ func (c *cursor) u32() uint32 {
 
 // skipSigned skips a signed LEB128 number of at most size bytes.
 func (c *cursor) skipSigned(size int) {
-	for i := 0; i < size; i++ {
+	for range size {
 		if b := c.byte(); c.bad || b < 0x80 {
 			return
 		}

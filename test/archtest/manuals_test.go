@@ -115,7 +115,7 @@ func TestManualsShowCommandsThatParse(t *testing.T) {
 			}
 		}
 
-		for _, span := range strings.Split(strings.Join(m.spans, " | "), " | ") {
+		for span := range strings.SplitSeq(strings.Join(m.spans, " | "), " | ") {
 			if words := strings.Fields(span); len(words) > 1 && words[0] == "colloid" {
 				checked++
 				if err := checkSynopsis(words[1:]); err != nil {

@@ -102,7 +102,7 @@ func groupProcesses(group string) map[int]bool {
 			return nil // removed meanwhile
 		}
 
-		for _, word := range strings.Fields(string(text)) {
+		for word := range strings.FieldsSeq(string(text)) {
 			if id, err := strconv.Atoi(word); err == nil {
 				found[id] = true
 			}
@@ -306,10 +306,10 @@ func removeControlGroups(directory string) error { return removeGroups(controlGr
 // removeGroups removes empty cgroups, children first.
 func removeGroups(groups []string) error {
 	var problems []error
-	for i := len(groups) - 1; i >= 0; i-- {
+	for _, group := range slices.Backward(groups) {
 		var err error
 		for range removeTries {
-			err = unix.Rmdir(groups[i])
+			err = unix.Rmdir(group)
 			if !errors.Is(err, unix.EBUSY) {
 				break
 			}
@@ -317,7 +317,7 @@ func removeGroups(groups []string) error {
 		}
 
 		if err != nil && !errors.Is(err, unix.ENOENT) {
-			problems = append(problems, fmt.Errorf("remove cgroup %s: %w", groups[i], err))
+			problems = append(problems, fmt.Errorf("remove cgroup %s: %w", group, err))
 		}
 	}
 

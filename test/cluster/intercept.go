@@ -21,13 +21,13 @@ type Filter func(frame []byte, forward func([]byte))
 func (c *Cell) Intercept(filter Filter) (stop func() error, err error) {
 	name := port(c.number)
 	tap := func(suffix string) *netlink.Tuntap {
-		return &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: name + suffix, TxQLen: -1}, Queues: 1,
+		return &netlink.Tuntap{Name: name + suffix, TxQLen: -1, Queues: 1,
 			Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true}
 	}
 
 	inner, outer := tap("in"), tap("out")
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name + "bridge"}}
-	cable := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}}
+	bridge := &netlink.Bridge{Name: name + "bridge"}
+	cable := &netlink.Veth{Name: name}
 	var hub netlink.Link
 
 	err = c.cluster.Outside(func() error {

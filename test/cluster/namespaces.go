@@ -67,7 +67,7 @@ func (n *namespaces) createSwitch(operator netip.Prefix) (*namespace, netlink.Li
 
 	// By default a bridge uses the MAC of one of its ports, which Intercept may move to another bridge.
 	mac := net.HardwareAddr{2, 0, 0, 0, 0, switchHost}
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridgeName, HardwareAddr: mac}}
+	bridge := &netlink.Bridge{Name: bridgeName, HardwareAddr: mac}
 	if err := hub.LinkAdd(bridge); err != nil {
 		hub.close()
 		return nil, nil, fmt.Errorf("create bridge: %w", err)
@@ -143,7 +143,7 @@ func (n *namespaces) close() error {
 // attach connects a namespace with a bridge of another one.
 func attach(hub *namespace, bridge netlink.Link, other *namespace, name, port string, prefix netip.Prefix) error {
 	pair := &netlink.Veth{
-		LinkAttrs: netlink.LinkAttrs{Name: port}, PeerName: name, PeerNamespace: netlink.NsFd(int(other.handle)),
+		Name: port, PeerName: name, PeerNamespace: netlink.NsFd(int(other.handle)),
 	}
 	if err := hub.LinkAdd(pair); err != nil {
 		return err

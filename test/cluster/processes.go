@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"slices"
@@ -44,12 +43,12 @@ func scanProcesses() []process {
 // parseStat parses the state and parent PID from /proc/PID/stat. They follow the command name, which may contain
 // parentheses.
 func parseStat(id int, stat []byte) (process, bool) {
-	end := bytes.LastIndexByte(stat, ')')
-	if end < 0 {
+	_, afterName, found := strings.CutLast(string(stat), ")")
+	if !found {
 		return process{}, false
 	}
 
-	fields := strings.Fields(string(stat[end+1:]))
+	fields := strings.Fields(afterName)
 	if len(fields) < 2 || fields[0] == "Z" || fields[0] == "X" {
 		return process{}, false
 	}
@@ -112,7 +111,7 @@ func (m membership) owns(id int) bool {
 		return false
 	}
 
-	for _, argument := range strings.Split(string(line), "\x00") {
+	for argument := range strings.SplitSeq(string(line), "\x00") {
 		if within(argument, m.directory) {
 			return true
 		}

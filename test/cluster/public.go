@@ -64,7 +64,7 @@ func (b *bridged) addPublicSegment(cells int) error {
 	defer hub.close()
 
 	mac := []byte{2, 0, 0, 0, 1, switchHost}
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: publicBridge, HardwareAddr: mac}}
+	bridge := &netlink.Bridge{Name: publicBridge, HardwareAddr: mac}
 	if err := hub.LinkAdd(bridge); err != nil {
 		return fmt.Errorf("create the public bridge: %w", err)
 	}

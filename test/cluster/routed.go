@@ -200,7 +200,7 @@ func (r *routed) behind(router, cell *namespace, i int, address netip.Addr) erro
 
 // openLAN creates a router's LAN bridge.
 func openLAN(router *namespace, address netip.Addr) error {
-	lan := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: inside}}
+	lan := &netlink.Bridge{Name: inside}
 	if err := router.LinkAdd(lan); err != nil {
 		return err
 	}

@@ -52,7 +52,7 @@ func TestVisitsStartWhileOthersWaitAndCountWhereTheyStarted(t *testing.T) {
 }
 
 func TestOnlyTheBadMigrationMayLoseAnOrder(t *testing.T) {
-	intact := measurement{tally: tally{orders: requests{sent: 10, failed: 1}}, confirmed: 9}
+	intact := measurement{orders: requests{sent: 10, failed: 1}, confirmed: 9}
 	damaged := intact
 	damaged.lost = 1
 
@@ -75,7 +75,7 @@ func TestOnlyTheBadMigrationMayLoseAnOrder(t *testing.T) {
 }
 
 func TestNoPageMayFailInTheUpdateOrThePowerCut(t *testing.T) {
-	m := measurement{tally: tally{pages: requests{sent: 10, failed: 1}, orders: requests{sent: 9}}}
+	m := measurement{pages: requests{sent: 10, failed: 1}, orders: requests{sent: 9}}
 	for _, step := range new(story).steps()[:2] {
 		if step.judge(m) == nil {
 			t.Errorf("%s passes with a failed page", step.name)

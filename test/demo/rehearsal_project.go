@@ -43,7 +43,7 @@ func openProject(file string) (*project, error) {
 
 	p := &project{files: compose.WithOverride(file), directory: filepath.Dir(file), changes: map[string]map[string]string{}, volumes: map[string]struct{}{}}
 
-	operator := &client.App{Environment: client.Environment{Input: os.Stdin, Errors: os.Stderr, Variable: os.Getenv}}
+	operator := &client.App{Input: os.Stdin, Errors: os.Stderr, Variable: os.Getenv}
 	p.loaded, err = operator.LoadProject(compose.Options{Files: p.files}, nil)
 	if err != nil {
 		return nil, err

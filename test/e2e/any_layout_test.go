@@ -75,7 +75,7 @@ func TestSyncVolumeThroughARelay(t *testing.T) {
 
 	routers := []cluster.Router{cluster.NoRouter, cluster.NoRouter, cluster.NoRouter}
 	options := cluster.Options{Routers: routers, Helpers: append(syncHelpers, "bpfd")}
-	f := &syncCounter{volumeFixture: volumeFixture{fixture: startWith(t, options)}}
+	f := &syncCounter{fixture: startWith(t, options)}
 	watch(t, f.Cluster)
 	f.allow()
 	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))

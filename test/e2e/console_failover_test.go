@@ -49,7 +49,7 @@ func TestConsoleOverSSHOutlivesItsHost(t *testing.T) {
 	needProvisioning(t)
 
 	image := debimage.PostgreSQL(t)
-	p := portalFixture{smallShop: &smallShop{distantShop: distantShop{hostsFixture: startHosts(t, 3)}}}
+	p := portalFixture{smallShop: &smallShop{hostsFixture: startHosts(t, 3)}}
 	p.check(tarball.WriteToFile(p.path("image.tar"), name.MustParseReference("localhost/postgres"), image))
 	p.show("colloid init --packages v1 root@host1 root@host2 root@host3; colloid images load image.tar")
 	for release := 1; release <= 2; release++ {

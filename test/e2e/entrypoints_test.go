@@ -172,7 +172,7 @@ type echoService struct {
 
 func startEchoService(t *testing.T) echoService {
 	options := cluster.Options{Public: true, Helpers: []string{"gwd", "edged"}}
-	s := echoService{gateways: gateways{networked: startNetworked(t, options, nil)}}
+	s := echoService{networked: startNetworked(t, options, nil)}
 	s.vips = []netip.Addr{netip.MustParseAddr("203.0.113.224"), netip.MustParseAddr("2001:db8:1::100")}
 	const pools = "interface public0; pool 203.0.113.224/28; pool 2001:db8:1::100/120"
 

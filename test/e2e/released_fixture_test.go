@@ -42,7 +42,7 @@ type upgraded struct {
 func startWithRelease(t *testing.T, release compat.Release, old string, options cluster.HostsOptions) *upgraded {
 	t.Helper()
 	f := startHostsWith(t, options)
-	u := &upgraded{dockerHost: dockerHost{hostsFixture: f, Host: f.host(1)}, release: release}
+	u := &upgraded{hostsFixture: f, Host: f.host(1), release: release}
 	u.registry = u.newRegistry()
 	u.private = u.newRegistry()
 	u.names = strings.NewReplacer("REGISTRY", u.registry.Host, "PRIVATE", u.private.Host)

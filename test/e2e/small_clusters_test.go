@@ -31,7 +31,7 @@ func startSmallShop(t *testing.T, machines int, hosts, standing string) *smallSh
 	testenv.Full(t)
 	needProvisioning(t)
 	image := debimage.PostgreSQL(t)
-	s := &smallShop{distantShop: distantShop{hostsFixture: startHosts(t, machines)}}
+	s := &smallShop{hostsFixture: startHosts(t, machines)}
 	s.check(tarball.WriteToFile(s.path("image.tar"), name.MustParseReference("localhost/postgres"), image))
 	s.write("compose.yaml", layoutProject)
 

@@ -303,7 +303,7 @@ func TestDatabasesSurviveFaults(t *testing.T) {
 			mkdir -p $c/volumed; mkfs.ext4 -q -m 0 -b 4096 $c/disk 600M; mount -o loop $c/disk $c/volumed; done`)
 	})
 
-	f := &databaseFixture{volumeFixture: volumeFixture{fixture: c.fixture}, acknowledged: map[*testDatabase][]int{}}
+	f := &databaseFixture{fixture: c.fixture, acknowledged: map[*testDatabase][]int{}}
 	c.registry.Push(t, "pg:1", debimage.PostgreSQL(t))
 	c.registry.Push(t, "redis:1", debimage.Redis(t))
 	c.registry.Push(t, "sqlite:1", sqliteImage(t))

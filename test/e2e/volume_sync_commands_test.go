@@ -268,7 +268,7 @@ func TestSyncVolumeBehindNAT(t *testing.T) {
 	}
 
 	routers := []cluster.Router{cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted}
-	f := &syncCounter{volumeFixture: volumeFixture{fixture: startWith(t, cluster.Options{Routers: routers, Helpers: append(syncHelpers, "bpfd")})}}
+	f := &syncCounter{fixture: startWith(t, cluster.Options{Routers: routers, Helpers: append(syncHelpers, "bpfd")})}
 	watch(t, f.Cluster)
 	f.allow()
 	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))

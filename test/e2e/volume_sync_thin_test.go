@@ -291,7 +291,7 @@ func (w *blockWriter) verify(directory string) error {
 
 // cutPowerOfAll restarts all cells, whose blockd directories lose what was not synced.
 func (f *syncCounter) cutPowerOfAll() {
-	(&syncFixture{databaseFixture: databaseFixture{volumeFixture: f.volumeFixture}}).powerOff(f.Cells...)
+	(&syncFixture{volumeFixture: f.volumeFixture}).powerOff(f.Cells...)
 	for _, cell := range f.Cells {
 		f.must(shellIn(f.Directory, fmt.Sprintf("mount -o loop %s.disk %[1]s/blockd", filepath.Base(cell.Directory))))
 		f.must(cell.PowerOn(f.t.Context()))

@@ -225,7 +225,7 @@ const faultNodesMax = 1<<16 - 1
 func parseGroups(text string) ([]int, error) {
 	var groups []int
 	for group, part := range strings.Split(text, "|") {
-		for _, field := range strings.Split(part, ",") {
+		for field := range strings.SplitSeq(part, ",") {
 			node, err := strconv.Atoi(field)
 			if err != nil || node < 0 || node > faultNodesMax {
 				return nil, fmt.Errorf("partition %q: want groups like 0,1|2,3", text)

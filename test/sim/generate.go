@@ -257,7 +257,7 @@ func ParseVerbs(text string) ([]Verb, error) {
 	}
 
 	verbs := []Verb{Write, Delete, Resolve}
-	for _, name := range strings.Split(text, ",") {
+	for name := range strings.SplitSeq(text, ",") {
 		if _, known := verbForms[Verb(name)]; !known {
 			return nil, fmt.Errorf("unknown fault %q: want all, none, or some of %v", name, Verbs())
 		}

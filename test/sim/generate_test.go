@@ -116,8 +116,8 @@ func TestCIScenariosCoverAllOptions(t *testing.T) {
 
 	for _, value := range []any{Shape{}, Machine{}} {
 		fields := reflect.TypeOf(value)
-		for i := range fields.NumField() {
-			if name := fields.Name() + "." + fields.Field(i).Name; said[name] < 50 {
+		for field := range fields.Fields() {
+			if name := fields.Name() + "." + field.Name; said[name] < 50 {
 				t.Errorf("%s is said %d times", name, said[name])
 			}
 		}

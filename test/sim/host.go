@@ -82,7 +82,7 @@ type instance struct {
 func newHost(n *Node) *host {
 	return &host{node: n, instances: make(map[runstate.InstanceID]*instance), StartDelay: 100 * time.Millisecond,
 		slots: make(map[slotName]*instance), Crashes: map[string]bool{},
-		Flags: defaultRuntimes, preparing: preparing{Fetch: prepareTime, here: make(map[string]bool)}}
+		Flags: defaultRuntimes, Fetch: prepareTime, here: make(map[string]bool)}
 }
 
 func (h *host) crash() {

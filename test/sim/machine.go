@@ -175,7 +175,7 @@ func (m *Machine) parse(name, value string) error {
 	case "instances":
 		field = &m.Instances
 	case "labels":
-		for _, text := range strings.Split(value, ",") {
+		for text := range strings.SplitSeq(value, ",") {
 			label, is, ok := strings.Cut(text, "=")
 			if !ok || label == "" || is == "" {
 				return fmt.Errorf("labels=%q: want labels like zone=a,disk=ssd", value)
@@ -187,7 +187,7 @@ func (m *Machine) parse(name, value string) error {
 		m.Arch = value
 		return nil
 	case "runtimes":
-		for _, text := range strings.Split(value, ",") {
+		for text := range strings.SplitSeq(value, ",") {
 			before := m.Runtimes
 			for _, r := range runtimeNames {
 				if r.name == text {

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -59,8 +60,8 @@ func (t *tracking) port(w *World, source, to netip.AddrPort) uint16 {
 }
 
 func (t *tracking) choose(w *World, source, to netip.AddrPort) uint16 {
-	for i := len(t.order) - 1; i >= 0; i-- {
-		if c := t.order[i]; c.inner == source {
+	for _, c := range slices.Backward(t.order) {
+		if c.inner == source {
 			if t.outer[outerKey{c.port, to}] == nil {
 				return c.port
 			}

@@ -66,7 +66,7 @@ func checkRestores() *Checker {
 
 func (w restoreWorld) spec(key, image string, id uint64, phase workload.RestorePhase) *workload.Spec {
 	spec := &workload.Spec{Runtime: workload.RuntimeProcess, Image: image, Project: "shop", Replicas: 2,
-		State: workload.State{RestoreID: id, Restore: workload.Restore{Phase: phase}}, Update: workload.Update{AutoRollback: true}}
+		RestoreID: id, Restore: workload.Restore{Phase: phase}, Update: workload.Update{AutoRollback: true}}
 	if key == "stateful.db" {
 		spec.Stateful, spec.Replicas, spec.Volumes = true, 1, []workload.Volume{{Name: "d", MountPath: "/d"}}
 		if w.options.Synchronous {

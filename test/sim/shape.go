@@ -268,7 +268,7 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 
 // parsePorts parses a list such as 8080:80,53/udp,90:90+mode=host. A single number is not published.
 func parsePorts(text string) (ports []workload.Port, err error) {
-	for _, field := range strings.Split(text, ",") {
+	for field := range strings.SplitSeq(text, ",") {
 		field, hostMode := strings.CutSuffix(field, "+mode=host")
 		numbers, udp := strings.CutSuffix(field, "/udp")
 		host, container, mapped := strings.Cut(numbers, ":")
@@ -294,7 +294,7 @@ func parsePorts(text string) (ports []workload.Port, err error) {
 }
 
 func parseConstraints(text string) (list []workload.Constraint, err error) {
-	for _, field := range strings.Split(text, ",") {
+	for field := range strings.SplitSeq(text, ",") {
 		label, value, ok := strings.Cut(field, "=")
 		if !ok || label == "" || value == "" {
 			return nil, fmt.Errorf("where=%q: want labels like zone=a,disk!=ssd", text)

@@ -20,8 +20,7 @@ func (v *Violation) Unwrap() error { return v.Err }
 
 // RuleOf returns the name of the rule that err violates, or "" for other errors.
 func RuleOf(err error) string {
-	var violation *Violation
-	if errors.As(err, &violation) {
+	if violation, ok := errors.AsType[*Violation](err); ok {
 		return violation.Rule
 	}
 	return ""

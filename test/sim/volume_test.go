@@ -27,7 +27,7 @@ func newVolumeWorld(t *testing.T, seed uint64, cells int, policy workload.Failov
 	var trace []string
 	w := &volumeWorld{t: t, spec: workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/db", Stateful: true,
 		Replicas: 1, Failover: policy, ReplicationFactor: factor,
-		Volumes: []workload.Volume{{Name: "d", MountPath: "/d", VolumeOptions: workload.VolumeOptions{EverySeconds: 2}}}}}
+		Volumes: []workload.Volume{{Name: "d", MountPath: "/d", EverySeconds: 2}}}}
 	if factor != 1 && (factor != 2 || policy == workload.FailoverAP) && policy != workload.FailoverNone {
 		w.spec.FailoverAfterSeconds = workload.FailoverAfterMin
 	}

@@ -200,7 +200,7 @@ func (v *volumed) desire(d snapshot.Desired) {
 		return
 	}
 	if c == nil {
-		c = &volumeCopy{Local: snapshot.Local{Group: d.Group}}
+		c = &volumeCopy{Group: d.Group}
 		v.groups = append(v.groups, c)
 		v.wake()
 	}
@@ -312,7 +312,7 @@ func (v *volumed) snapshot(c *volumeCopy) {
 		return
 	}
 
-	c.Head = snapshot.Snapshot{Position: snapshot.Position{Ballot: c.opened, Number: c.Head.Number + 1}, Used: c.live != nil,
+	c.Head = snapshot.Snapshot{Ballot: c.opened, Number: c.Head.Number + 1, Used: c.live != nil,
 		Time: time.Unix(1e9, 0).Add(w.now).UnixNano()}
 	binary.BigEndian.PutUint64(c.Head.ID[:], uint64(len(w.volumes.snapshots)+1))
 	w.volumes.snapshots = append(w.volumes.snapshots, volumeSnapshot{c.Head, c.live})

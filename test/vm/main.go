@@ -51,8 +51,7 @@ func main() {
 	defer cancel()
 
 	code, err := run(ctx)
-	var lack cannot
-	if errors.As(err, &lack) {
+	if _, ok := errors.AsType[cannot](err); ok {
 		fmt.Fprintf(os.Stderr, "vm: not run: %v\n", err)
 		os.Exit(exitCannot)
 	}

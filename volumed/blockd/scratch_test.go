@@ -51,7 +51,7 @@ func (o *soleOwner) scratchOnDisk() (scratch *evictableScratch, reclaimable func
 	onDisk, err := os.Create(filepath.Join(daemon.disk.directory, "scratch"))
 	mustSucceed(o.t, err)
 
-	scratch = daemon.trackScratch(scratchFile{file: file{File: onDisk}, room: func() int64 { return 1 << 30 }, isOnDisk: true})
+	scratch = daemon.trackScratch(scratchFile{File: onDisk, room: func() int64 { return 1 << 30 }, isOnDisk: true})
 	return scratch, func() int64 { return replicaDisk{o.volume, o.volume.files}.Measure(0, false).Reclaimable }
 }
 

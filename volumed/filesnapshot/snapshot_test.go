@@ -316,7 +316,7 @@ func TestSymlinkRace(t *testing.T) {
 
 	for _, name := range []string{"d", "f"} {
 		// The workload swaps in the symlink between the scanner's stat and its open.
-		p := &pass{Scanner: f.Scanner, Capture: Capture{Time: time.Now()}, copying: true}
+		p := &pass{Scanner: f.Scanner, Time: time.Now(), copying: true}
 		f.buffer = make([]byte, 64<<10)
 		must(t, os.RemoveAll(f.scratch), os.Mkdir(f.scratch, 0o700))
 

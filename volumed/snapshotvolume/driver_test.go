@@ -189,7 +189,7 @@ func TestRestartsDoNotPostponeSnapshots(t *testing.T) {
 }
 
 func TestSlowSnapshotsBackOff(t *testing.T) {
-	w := &worker{group: &group{}, want: &volumepb.Desired{EverySeconds: 60}, progress: progress{ctx: t.Context()}}
+	w := &worker{group: &group{}, want: &volumepb.Desired{EverySeconds: 60}, ctx: t.Context()}
 	for _, want := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
 		w.record(filesnapshot.ErrSlow)
 		if got := time.Until(w.retry).Round(time.Minute); got != want*time.Minute {

@@ -88,7 +88,7 @@ func (d *openCell) document(code api.Code) any {
 	status := api.Status{Ingress: new(api.Ingress), ClusterNetwork: new(api.ClusterNetwork), Backups: []api.BackupHost{{Destination: "blog"}}}
 	status.Cell.StateDirectory, status.Cells = "blog", []api.CellInfo{{}}
 	status.VIPs = []api.VIPInfo{{Address: "192.0.2.1", Ports: []api.VIPPort{{Workload: "blog-web"}}}}
-	view := trust.View{Store: trust.Store{Heads: map[string][]*trust.Statement{}, History: map[string][]trust.Digest{}}}
+	view := trust.View{Heads: map[string][]*trust.Statement{}, History: map[string][]trust.Digest{}}
 	var list api.KeyList
 	var events []api.Event
 	var releases []api.Release
@@ -269,7 +269,7 @@ func FuzzDeployKeyCall(f *testing.F) {
 		go new(openCell).serve(far)
 
 		daemon, _ := api.Dialer(func() (net.Conn, error) { return near, nil }).Client()
-		c := &confined{Operator: trust.Operator{Prefixes: []string{"shop-"}}, daemon: daemon}
+		c := &confined{Prefixes: []string{"shop-"}, daemon: daemon}
 		reply, err := c.call(api.Code(code), payload)
 		_, isListed := deployCalls[api.Code(code)]
 		if bytes.Contains(reply, []byte("blog")) || (err == nil && !isListed) {
@@ -382,7 +382,7 @@ func TestDeployKeyOpensOnlyConfinedStreamsOfItsVolumes(t *testing.T) {
 }
 
 func TestDeployKeyReadsOnlyTheVolumesThatItMayCopy(t *testing.T) {
-	c := &confined{Operator: trust.Operator{Role: trust.RoleDeploy, Prefixes: []string{"pr-"}, Copies: []string{"shop"}}}
+	c := &confined{Role: trust.RoleDeploy, Prefixes: []string{"pr-"}, Copies: []string{"shop"}}
 	c.originals = c.originalsIn(&api.Status{
 		Workloads: []api.WorkloadStatus{
 			{Key: "stateful.shop-db", Project: "shop", VolumeGroup: "shop-db"},

@@ -15,7 +15,7 @@ import (
 
 func TestEveryCommandKeepsTheStateOfAWorkload(t *testing.T) {
 	const key = "spread.shop-db"
-	state := workload.State{Generation: 3, Incarnation: 4, RestoreID: 5, Stop: workload.Stop{LastCells: []uint64{6}}}
+	state := workload.State{Generation: 3, Incarnation: 4, RestoreID: 5, LastCells: []uint64{6}}
 
 	for _, command := range []string{apply, apply + " --force", fromFile, rollback + " --yes", "scale shop-db=2 --wait=false"} {
 		l := newLaptop(t)

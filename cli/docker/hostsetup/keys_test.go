@@ -64,7 +64,7 @@ func TestThePlanNamesAllThatAKeyGets(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
+	a := &client.App{Variable: func(string) string { return "" }}
 	if plan := strings.Join(DescribeKeys(a, []*workload.Spec{blocks[0].Spec}), "\n"); !strings.Contains(plan, "the projects proxy, proxy-*") {
 		t.Errorf("the plan is %q", plan)
 	}

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/cli/client"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/workloads"
 )
@@ -24,7 +23,7 @@ func rowOfAlbum(t *testing.T) psRow {
 	}
 
 	variables := map[string]string{"PATH": directory, "HOME": directory}
-	r := &runner{ctx: t.Context(), Environment: client.Environment{Root: true, Variable: func(name string) string { return variables[name] }}}
+	r := &runner{ctx: t.Context(), Root: true, Variable: func(name string) string { return variables[name] }}
 	project := &movedlist.Project{Name: "album", Directory: directory}
 	c := &movedlist.Container{Name: "album_db", Service: "db", Number: 1, Image: "postgres:16"}
 

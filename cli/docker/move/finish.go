@@ -138,7 +138,7 @@ func (m *Move) record(s *client.Session, flags deploy.Flags) (*deploy.Deployment
 	history := &deploy.History{Project: m.Project.Name}
 	if m.set.IsReleased() {
 		for _, key := range slices.Sorted(maps.Keys(state.specs)) {
-			d.Steps = append(d.Steps, &plan.Step{Desired: plan.Desired{Key: key, Spec: state.specs[key]}, Result: plan.Unchanged})
+			d.Steps = append(d.Steps, &plan.Step{Key: key, Spec: state.specs[key], Result: plan.Unchanged})
 		}
 
 		history, err = deploy.ReadHistory(s, state.status, m.Project.Name)

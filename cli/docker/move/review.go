@@ -54,7 +54,7 @@ func (m *Move) attachSources(ctx context.Context, s *client.Session, goal *plan.
 				continue
 			}
 
-			fill := &volumes.Fill{Fill: workload.Fill{Volume: v.Name, Directory: from.path, IsOnHost: true, IsFile: from.isFile}}
+			fill := &volumes.Fill{Volume: v.Name, Directory: from.path, IsOnHost: true, IsFile: from.isFile}
 			fill.Import = volumes.Import{Host: m.host, IsHere: true, Allowed: []string{from.path}}
 			if from.isMissing {
 				fill.Import = volumes.Import{StartEmpty: true}

@@ -169,8 +169,7 @@ func exitStatus(err error) int {
 	if err == nil {
 		return 0
 	}
-	var failed *exec.ExitError
-	if errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*exec.ExitError](err); ok {
 		return failed.ExitCode()
 	}
 	return -1

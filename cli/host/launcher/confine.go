@@ -83,7 +83,7 @@ func dropBoundingSet(keep []uintptr) error {
 		kept |= 1 << k
 	}
 
-	for number := uintptr(0); number < capabilitiesMax; number++ {
+	for number := range uintptr(capabilitiesMax) {
 		present, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, number, 0, 0, 0)
 		if errors.Is(err, unix.EINVAL) {
 			return nil // one past the last capability of this kernel

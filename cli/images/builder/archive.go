@@ -12,7 +12,6 @@ import (
 	"slices"
 
 	digest "github.com/opencontainers/go-digest"
-	specs "github.com/opencontainers/image-spec/specs-go"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"colloid.net/internal/imagearchive"
@@ -118,9 +117,9 @@ func (b Blob) writeTo(w io.Writer) error {
 // Manifest returns the image's manifest. Its digest identifies the image in the cluster.
 func (i *Image) Manifest() Blob {
 	manifest := ocispec.Manifest{
-		Versioned: specs.Versioned{SchemaVersion: 2},
-		MediaType: ocispec.MediaTypeImageManifest,
-		Config:    i.Config.descriptor(),
+		SchemaVersion: 2,
+		MediaType:     ocispec.MediaTypeImageManifest,
+		Config:        i.Config.descriptor(),
 	}
 	for _, layer := range i.Layers {
 		manifest.Layers = append(manifest.Layers, layer.descriptor())

@@ -46,7 +46,7 @@ func TestThisMachineResolvesATag(t *testing.T) {
 	var index v1.ImageIndex = empty.Index
 	for _, text := range []string{"unknown/unknown", "linux/arm64", "linux/s390x"} {
 		platform, _ := v1.ParsePlatform(text)
-		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: image, Descriptor: v1.Descriptor{Platform: platform}})
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: image, Platform: platform})
 	}
 
 	for want, pushed := range map[string]mutate.Appendable{"[arm64] [/data]": image, "[arm64 s390x] [/data]": index} {

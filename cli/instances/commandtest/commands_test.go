@@ -58,7 +58,7 @@ func TestNamesAreSanitized(t *testing.T) {
 	}
 
 	var text bytes.Buffer
-	a := &client.App{Environment: client.Environment{Output: &text, Errors: &text}}
+	a := &client.App{Output: &text, Errors: &text}
 	a.Talk("colloid: %s", evil)
 	a.Data("%s is empty", evil)
 	a.Talk("# it is\n%s", "two\x1b\nlines")

@@ -112,7 +112,7 @@ func (h *editedHost) restart() clitest.Result { return h.run("restart", "--wait=
 func (h *editedHost) tickErr(after time.Duration) error {
 	h.now = h.now.Add(after)
 	variable := func(name string) string { return h.variables[name] }
-	a := &client.App{Environment: client.Environment{Output: io.Discard, Errors: io.Discard, Variable: variable, Root: true}}
+	a := &client.App{Output: io.Discard, Errors: io.Discard, Variable: variable, Root: true}
 
 	h.Locked(func() {})
 	defer h.Locked(func() {})
@@ -336,7 +336,7 @@ func TestUnsendableSourceFailsAfterTheRestart(t *testing.T) {
 			h.write("cert.pem", certificate(2))
 		},
 		"is being deployed": func(h *editedHost) {
-			t.Cleanup(edits.Pause(&client.App{Environment: client.Environment{Root: true, Variable: func(name string) string { return h.variables[name] }}}, "site"))
+			t.Cleanup(edits.Pause(&client.App{Root: true, Variable: func(name string) string { return h.variables[name] }}, "site"))
 			h.write("cert.pem", certificate(2))
 		},
 	}

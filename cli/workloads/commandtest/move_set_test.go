@@ -282,7 +282,7 @@ func (w writerFunc) Write(p []byte) (int, error) {
 
 func TestSecondMoveWaitsAndLooksAgain(t *testing.T) {
 	d := newDockerServer(t)
-	first := &client.App{Environment: client.Environment{Variable: func(name string) string { return d.variables[name] }}}
+	first := &client.App{Variable: func(name string) string { return d.variables[name] }}
 	keeper, _, err := hostsetup.LockMoves(t.Context(), first)
 	if err != nil {
 		t.Fatal(err)

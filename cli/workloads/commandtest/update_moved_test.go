@@ -67,7 +67,7 @@ func TestUpdateStartsOnlyWhatAKilledOneHasStopped(t *testing.T) {
 func TestListingFailsWithoutTheGrant(t *testing.T) {
 	d := newDockerShop(t)
 	d.variables["COLLOID_SOCKET"] = d.Socket
-	a := &client.App{Environment: client.Environment{Errors: io.Discard, Variable: func(name string) string { return d.variables[name] }}}
+	a := &client.App{Errors: io.Discard, Variable: func(name string) string { return d.variables[name] }}
 
 	project, err := compose.Open(compose.Options{Files: []string{filepath.Join(d.directory, "compose.yaml")}, Name: "blog"})
 	if err != nil {

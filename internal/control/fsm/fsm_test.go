@@ -37,7 +37,7 @@ func TestRestoreTakesTheHigherEpochAndIndex(t *testing.T) {
 		epoch, index uint64 // of the cell; the backup is at 5 and 5
 		want         string
 	}{{5, 6, "cell"}, {6, 1, "cell"}, {5, 4, "backup"}, {4, 9, "backup"}} {
-		head := &trust.Statement{Subject: "spread.a", Value: []byte("cell"), Header: trust.Header{Epoch: c.epoch, Revision: c.index}}
+		head := &trust.Statement{Subject: "spread.a", Value: []byte("cell"), Epoch: c.epoch, Revision: c.index}
 		g, err := NewGenesis(&trust.Store{Heads: map[string][]*trust.Statement{head.Subject: {head}}},
 			&State{Epoch: 5, Index: 5, Workloads: map[string]Workload{head.Subject: {Index: 5, Value: []byte("backup")}}})
 		if err != nil || string(g.Workloads[head.Subject].Value) != c.want || g.Index <= 5 {

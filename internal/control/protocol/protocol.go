@@ -52,7 +52,7 @@ func Sign(key ed25519.PrivateKey, roster *trust.Store, kind string, document any
 	}
 	digest := sha256.Sum256(body)
 	seal := &trust.Statement{Subject: kind, Value: digest[:],
-		Header: trust.Header{Cluster: roster.Cluster, Epoch: roster.Epoch, Revision: 1}}
+		Cluster: roster.Cluster, Epoch: roster.Epoch, Revision: 1}
 	return &Signed{body, seal}, seal.Sign(key)
 }
 

@@ -21,7 +21,7 @@ func Key(name string) trust.Key { return trust.PublicKey(Private(name)) }
 // Sign returns a statement that supersedes those in l. edits run before signing.
 func Sign(l *trust.Store, signer, subject string, value []byte, edits ...func(*trust.Statement)) *trust.Statement {
 	s := &trust.Statement{Subject: subject, Value: value,
-		Header: trust.Header{Cluster: l.Cluster, Epoch: l.Epoch, Cell: 1, Revision: 1}}
+		Cluster: l.Cluster, Epoch: l.Epoch, Cell: 1, Revision: 1}
 	s.Supersede(l.Heads[subject])
 	s.Stamp = trust.ID(s.Revision)
 

@@ -61,7 +61,7 @@ func ParseWith(file string, source []byte, options Options) ([]Statement, error)
 		return nil, Errors{Errorf(l.at, "byte 0x%02x is not text, expected UTF-8", text[valid])}
 	}
 
-	p := parser{lexer: lexer{source: text, at: start, options: &options}}
+	p := parser{source: text, at: start, options: &options}
 	p.step()
 	tree := p.statements(0)
 	if err := p.errors.Err(); err != nil {

@@ -194,7 +194,7 @@ func FuzzParse(f *testing.F) {
 				t.Fatal("got a tree together with an error")
 			}
 
-			for _, line := range strings.Split(err.Error(), "\n") {
+			for line := range strings.SplitSeq(err.Error(), "\n") {
 				if !strings.HasPrefix(line, "f:") || !strings.Contains(line, "xpected") {
 					t.Fatalf("error without position or expectation: %q", line)
 				}

@@ -67,7 +67,7 @@ func (c *Controller) Tick() {
 func (c *Controller) overrides(cell wire.CellID) map[string]string {
 	value, _ := c.host.Value(schema.LabelsKey(cell))
 	overrides := map[string]string{}
-	for _, field := range strings.Fields(string(value)) {
+	for field := range strings.FieldsSeq(string(value)) {
 		name, text, _ := strings.Cut(field, "=")
 		overrides[name] = text
 	}

@@ -119,7 +119,7 @@ func serve(t *testing.T, options Options) netip.AddrPort {
 
 func question(t *testing.T, name string) []byte {
 	t.Helper()
-	m := dnsmessage.Message{Header: dnsmessage.Header{ID: 4711, RecursionDesired: true}, Questions: []dnsmessage.Question{
+	m := dnsmessage.Message{ID: 4711, RecursionDesired: true, Questions: []dnsmessage.Question{
 		{Name: dnsmessage.MustNewName(name), Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET}}}
 	raw, err := m.Pack()
 	if err != nil {

@@ -330,8 +330,7 @@ func describe(mode fs.FileMode) string {
 
 // plain strips the path from a file system error.
 func plain(err error) error {
-	var path *fs.PathError
-	if errors.As(err, &path) {
+	if path, ok := errors.AsType[*fs.PathError](err); ok {
 		return path.Err
 	}
 	return err

@@ -359,7 +359,7 @@ func (m *Mux) deliver() {
 		}
 
 		count := len(m.events)
-		for i := 0; i < count; i++ {
+		for i := range count {
 			m.events[i].call()
 		}
 

@@ -32,7 +32,7 @@ func table() *Table {
 func ask(t testing.TB, name string, kind dnsmessage.Type, size int) []byte {
 	t.Helper()
 	m := dnsmessage.Message{
-		Header:    dnsmessage.Header{ID: 77, RecursionDesired: true},
+		ID: 77, RecursionDesired: true,
 		Questions: []dnsmessage.Question{{Name: dnsmessage.MustNewName(name), Type: kind, Class: dnsmessage.ClassINET}},
 	}
 	if size > 0 {

@@ -48,8 +48,8 @@ type updating struct {
 
 func (updating) Endpoints(string) []controller.Endpoint {
 	return []controller.Endpoint{
-		{Cell: 2, EndpointInstance: schema.EndpointInstance{State: schema.EndpointReady, Digest: oldDigest}},
-		{Cell: 1, EndpointInstance: schema.EndpointInstance{State: schema.EndpointReady, Pod: netip.MustParseAddr("10.64.1.2")}},
+		{Cell: 2, State: schema.EndpointReady, Digest: oldDigest},
+		{Cell: 1, State: schema.EndpointReady, Pod: netip.MustParseAddr("10.64.1.2")},
 	}
 }
 

@@ -30,7 +30,7 @@ type specs struct {
 }
 
 func (specs) Endpoints(string) []controller.Endpoint {
-	return []controller.Endpoint{{Cell: 1, EndpointInstance: schema.EndpointInstance{State: schema.EndpointReady}}}
+	return []controller.Endpoint{{Cell: 1, State: schema.EndpointReady}}
 }
 
 func (s specs) Lineage(name string, _ uint64) []*workload.Spec {

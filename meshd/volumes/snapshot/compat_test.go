@@ -13,12 +13,12 @@ import (
 // The encoding follows the order of the fields, so adding or moving a field changes the format.
 func TestCompatibilityOfRecords(t *testing.T) {
 	cfg := config{
-		Cluster: 1, UID: 2, Ballot: Ballot{Epoch: 3, Owner: 4}, Version: 5, Policy: workload.FailoverQuorum, Factor: 6,
+		Cluster: 1, UID: 2, Epoch: 3, Owner: 4, Version: 5, Policy: workload.FailoverQuorum, Factor: 6,
 		Delay: 7, MaxLoss: 8, Replicas: [replicasMax]wire.CellID{4, 9}, Deposed: Ballot{Epoch: 10, Owner: 11}, Tenure: 12,
 		Base: Position{Number: 13}, LostFrom: 14, LostTo: 15,
 	}
 
-	head := Snapshot{Position: Position{Number: 16}, ID: [32]byte{17}, Time: 18, Bytes: 19}
+	head := Snapshot{Number: 16, ID: [32]byte{17}, Time: 18, Bytes: 19}
 	d := durable{Config: cfg, Vote: Ballot{Epoch: 20}, Promised: 21, LeaseLimit: 22}
 	r := report{Config: cfg, Head: head, Branches: 23, Current: 24, LeaseEnd: 25, Committed: Position{Number: 26},
 		CommittedTime: 27, MovingTo: 28}

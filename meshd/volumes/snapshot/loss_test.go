@@ -6,7 +6,7 @@ import "testing"
 func TestReturnedVolumeDoesNotMakeAnOldSnapshotCurrent(t *testing.T) {
 	const lostFrom = 100
 	g := &group{Driver: &Driver{self: 3}, local: &Local{}}
-	g.want.Config = config{UID: 1, Ballot: Ballot{Epoch: 3, Owner: 1}, Returned: true, LostFrom: lostFrom}
+	g.want.Config = config{UID: 1, Epoch: 3, Owner: 1, Returned: true, LostFrom: lostFrom}
 	g.want.Config.setMembers(1, 2, 3)
 
 	for name, test := range map[string]struct {

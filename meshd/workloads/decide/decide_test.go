@@ -12,7 +12,7 @@ import (
 
 // A full store takes a cell out of placement, but says nothing against what it runs.
 func TestFullStoreStopsNothing(t *testing.T) {
-	self := &placement.Cell{ID: 1, Offer: placement.Offer{Flags: schema.FlagProcess | schema.FlagDegraded}}
+	self := &placement.Cell{ID: 1, Flags: schema.FlagProcess | schema.FlagDegraded}
 	cluster := &Cluster{Self: 1, Authoritative: true, MayStart: true, Cell: func(wire.CellID) *placement.Cell { return self }}
 	for _, everyCell := range []bool{false, true} {
 		spec := &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, EveryCell: everyCell}

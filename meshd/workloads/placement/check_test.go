@@ -10,7 +10,7 @@ import (
 )
 
 func TestTheShortfallCountsEverythingThatHasToFit(t *testing.T) {
-	cell := &Cell{Offer: Offer{Flags: schema.FlagOCI, Capacity: schema.CellCapacity{MemoryMiB: 1024}}}
+	cell := &Cell{Flags: schema.FlagOCI, Capacity: schema.CellCapacity{MemoryMiB: 1024}}
 	cell.Allocated.Memory = 400
 
 	service := Tenant{Spec: &workload.Spec{Runtime: workload.RuntimeOCI}, Needs: &schema.Resources{MemoryMiB: 400}}
@@ -20,7 +20,7 @@ func TestTheShortfallCountsEverythingThatHasToFit(t *testing.T) {
 	for want, obstacle := range map[string]Obstacle{
 		"":                          Check(cell, Pending{}, service, finished),
 		"needs 176 MiB more memory": Check(cell, Pending{}, service, service),
-		"needs 76 MiB more memory":  Check(cell, Pending{Amount: Amount{Memory: 300}}, service),
+		"needs 76 MiB more memory":  Check(cell, Pending{Memory: 300}, service),
 	} {
 		if got := obstacle.Describe(cell); got != want {
 			t.Errorf("got %q, want %q", got, want)

@@ -101,8 +101,7 @@ func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(strin
 	}
 
 	config, err := b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, backend.ReportProgress(progress))
-	var refused *image.Refusal
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*image.Refusal](err); ok {
 		return backend.Denial{Err: refused}
 	}
 	if err != nil {
@@ -235,8 +234,7 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 
 	lease, err := b.network.Prepare(ctx, j.ID.String(), networkRequest(j))
 
-	var refused *podnet.Refusal
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*podnet.Refusal](err); ok {
 		return lease, backend.Denial{Err: refused}
 	}
 	if errors.Is(err, podnet.ErrFull) { // another cell may have an address

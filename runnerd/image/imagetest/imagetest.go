@@ -144,7 +144,7 @@ func Busybox(t testing.TB, architecture string, config v1.Config, files ...File)
 	if name == "busybox" {
 		content["bin/busybox"] = string(text)
 		entries = append(entries, tar.Header{Name: "bin/busybox", Mode: 0o755})
-		for _, applet := range strings.Fields("sh true false cat ls sleep id env echo touch dd mount ps httpd nc wget yes " +
+		for applet := range strings.FieldsSeq("sh true false cat ls sleep id env echo touch dd mount ps httpd nc wget yes " +
 			"stat test mkdir mknod ping ip chown chmod rm kill hostname pwd printf head grep") {
 			entries = append(entries, tar.Header{Typeflag: tar.TypeSymlink, Name: "bin/" + applet, Linkname: "busybox", Mode: 0o777})
 		}

@@ -25,11 +25,11 @@ func file(name, content string) entry {
 }
 
 func directory(name string) entry {
-	return entry{Header: tar.Header{Typeflag: tar.TypeDir, Name: name, Mode: 0o755}}
+	return entry{Typeflag: tar.TypeDir, Name: name, Mode: 0o755}
 }
 
 func link(kind byte, name, target string) entry {
-	return entry{Header: tar.Header{Typeflag: kind, Name: name, Linkname: target, Mode: 0o777}}
+	return entry{Typeflag: kind, Name: name, Linkname: target, Mode: 0o777}
 }
 
 func pack(t testing.TB, entries ...entry) []byte {
@@ -108,7 +108,7 @@ func TestFilterRefuses(t *testing.T) {
 		"long name":                 {"a name of 300 bytes", []entry{file(strings.Repeat("n", 300), "")}},
 		"long target":               {"target of 5000 bytes", []entry{link(tar.TypeSymlink, "a", strings.Repeat("t", 5000))}},
 		"root as a link":            {"expected a directory", []entry{link(tar.TypeSymlink, "./", "/etc")}},
-		"unknown type":              {"not supported", []entry{{Header: tar.Header{Typeflag: '7', Name: "a"}}}},
+		"unknown type":              {"not supported", []entry{{Typeflag: '7', Name: "a"}}},
 	} {
 		_, err := Filter(io.Discard, bytes.NewReader(pack(t, c.entries...)), Limits{})
 		if err == nil || !strings.Contains(err.Error(), c.want) {
@@ -170,12 +170,12 @@ func TestFilterPreservesContentAndDigests(t *testing.T) {
 		"SCHILY.xattr.user.note":              "x",
 	}
 
-	device := entry{Header: tar.Header{Typeflag: tar.TypeChar, Name: "dev/sda", Devmajor: 8}}
-	whiteout := entry{Header: tar.Header{Typeflag: tar.TypeChar, Name: "smuggled"}} // 0/0
+	device := entry{Typeflag: tar.TypeChar, Name: "dev/sda", Devmajor: 8}
+	whiteout := entry{Typeflag: tar.TypeChar, Name: "smuggled"} // 0/0
 	plain := pack(t, directory("./"), directory("bin/"), withAttributes, link(tar.TypeLink, "bin/ping6", "bin/ping"),
 		link(tar.TypeSymlink, "lib", "usr/lib"), link(tar.TypeLink, "lib2", "lib"), device, whiteout,
 		file("/absolute/ko-app", "x"), file("etc/.wh.old", ""), file("etc/.wh..wh..opq", ""), file("etc/.wh..wh.plnk", ""),
-		entry{Header: tar.Header{Typeflag: tar.TypeFifo, Name: "run/fifo"}})
+		entry{Typeflag: tar.TypeFifo, Name: "run/fifo"})
 
 	want := "./ bin/ bin/ping bin/ping6 lib lib2 absolute/ko-app run/fifo etc/.wh.old etc/.wh..wh..opq"
 	for name, layer := range map[string][]byte{"tar": plain, "gzip": gzipped(t, plain), "zstd": zstded(t, plain)} {

@@ -405,8 +405,7 @@ func (f *fetcher) request(ctx context.Context, method, address, bytes string) (i
 
 // unwrapURL removes the URL from an HTTP client error, because it may contain a signature.
 func unwrapURL(err error) error {
-	var wrapped *url.Error
-	if errors.As(err, &wrapped) {
+	if wrapped, ok := errors.AsType[*url.Error](err); ok {
 		return wrapped.Err
 	}
 	return err

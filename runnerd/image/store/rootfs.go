@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
@@ -204,9 +205,9 @@ func unmountBelow(directory string) error {
 			return err
 		}
 
-		for i := len(points) - 1; i >= 0; i-- {
-			if err := unix.Unmount(points[i], unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
-				return fmt.Errorf("unmount %s: %w", points[i], err)
+		for _, point := range slices.Backward(points) {
+			if err := unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
+				return fmt.Errorf("unmount %s: %w", point, err)
 			}
 		}
 	}

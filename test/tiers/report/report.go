@@ -209,7 +209,7 @@ func (r *reporter) testDone(e event, key string) {
 			fmt.Fprintf(r.out, "FAIL  %s %s: unexpected skip: %s\n", short(e.Package), e.Test, reason)
 		}
 	case "fail":
-		if parent, _, ok := cutLast(e.Test, "/"); ok {
+		if parent, _, ok := strings.CutLast(e.Test, "/"); ok {
 			r.subfailed[e.Package+" "+parent] = true
 		}
 		if !slices.Contains(r.Failed, test) {
@@ -307,14 +307,6 @@ func short(path string) string {
 		return path
 	}
 	return rest
-}
-
-func cutLast(s, separator string) (before, after string, found bool) {
-	i := strings.LastIndex(s, separator)
-	if i < 0 {
-		return s, "", false
-	}
-	return s[:i], s[i+len(separator):], true
 }
 
 // isExpectedSkip reports whether CI accepts a skip: the test belongs to a later tier, or its reason contains

@@ -59,7 +59,7 @@ func FuzzMessage(f *testing.F) {
 		appendMessage(pb.EntryConfChangeV2, []byte("junk")),
 		appendMessage(pb.EntryNormal, newBatch(0, 0, operation{kind: opAcknowledge, length: 1, data: []byte{1}}.appendTo(nil))),
 		appendMessage(pb.EntryConfChange, ticket),
-		{Lineage: &Lineage{Position: Position{Index: 1, Term: 9}, Won: []store.Ticket{{Replica: 2}}}},
+		{Lineage: &Lineage{Index: 1, Term: 9, Won: []store.Ticket{{Replica: 2}}}},
 		{Acknowledged: 9},
 		{SpaceRequest: &SpaceRequest{Allocated: -1, IsRescue: true}},
 		{SpaceOffer: &SpaceOffer{Limit: -9}},

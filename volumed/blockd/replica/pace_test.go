@@ -104,7 +104,7 @@ func TestAHopelessFollowerNeverSlowsTheWorkload(t *testing.T) {
 }
 
 func TestSlowingEndsIfItDoesNotHelp(t *testing.T) {
-	l := lag{Laggard: Laggard{Backlog: 1000, Rate: 100}}
+	l := lag{Backlog: 1000, Rate: 100}
 	l.decide(slowingDelay, 100)
 	if l.deadline == 0 {
 		t.Fatal("the workload is not slowed")

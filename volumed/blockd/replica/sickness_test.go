@@ -209,7 +209,7 @@ func TestADamagedReplicaGivesWhatItHasLeft(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			disk := newFollowerWithEntries(t)
 			test.damage(disk)
-			guess := Guess{Identity: store.Identity{LogSize: simLogSize, ExtentSize: simExtentSize}, Size: simSectors * sectorSize}
+			guess := Guess{LogSize: simLogSize, ExtentSize: simExtentSize, Size: simSectors * sectorSize}
 			expect := func(source string, data []byte) {
 				var found []byte
 				for s := range slices.Chunk(data, sectorSize) {

@@ -85,7 +85,7 @@ func (s *Store) RepairEmpty(extent int64) {
 func (s *Store) punch(extent int64) {
 	t := s.holeBefore(extent)
 	if t == nil {
-		t = &task{target: &s.image, span: span{offset: extent * s.extents.size}, isHole: true}
+		t = &task{target: &s.image, offset: extent * s.extents.size, isHole: true}
 		t.run = func() error { return s.image.punch(t.span) }
 		s.enqueue(t)
 	}
