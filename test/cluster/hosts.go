@@ -313,7 +313,7 @@ func (s *Hosts) ProvidePackages(ctx context.Context, directory string) error {
 
 	dist := filepath.Join(s.Home(), "dist")
 	if directory == "" {
-		return BuildRelease(ctx, dist, "0.0.1", source)
+		return packagePrograms(ctx, dist, source)
 	}
 	if _, err := os.Stat(filepath.Join(source, "SHA256SUMS")); err != nil {
 		return fmt.Errorf("find the packages: %w", err)

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
+	"strings"
 
 	"colloid.net/internal/testenv"
 )
@@ -32,6 +34,17 @@ func BuildRelease(ctx context.Context, directory, version, binaries string) erro
 	build.Dir = root
 	build.Env = append(append(os.Environ(), packageEnvironment...), "BINARIES="+binaries)
 	return runQuietly("build release "+version, build)
+}
+
+// packagePrograms is like BuildRelease, with the version of the programs. "cells add" refuses packages of any other.
+func packagePrograms(ctx context.Context, directory, binaries string) error {
+	output, err := exec.CommandContext(ctx, filepath.Join(binaries, "colloid"), "--version").Output()
+	if err != nil {
+		return fmt.Errorf("read the version of the programs: %w", err)
+	}
+
+	version := strings.TrimPrefix(strings.TrimSpace(string(output)), "colloid ")
+	return BuildRelease(ctx, directory, version, binaries)
 }
 
 // commitScript is like packageScript for the source of the commit $4. The directory appears only once it is complete.
