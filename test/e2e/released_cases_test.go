@@ -103,12 +103,12 @@ func TestCLIAndHostOfOtherVersionsFailAtOnce(t *testing.T) {
 			u.in("notes", "mkdir data; echo note >data/a; head -c 20000000 /dev/urandom >data/large")
 
 			// The CLI of a release does not send its version, so only today's can name both.
-			u.refuses("cd /srv/notes; /opt/new/colloid up -d $(/opt/new/colloid up --help | grep -q -e '--attach ' && echo --attach=false)",
+			u.refuses("cd /srv/notes; /opt/new/colloid up -d --attach=false",
 				"is version 0.0.2", "runs "+cluster.VersionOfCommit(release.Commit))
 			u.asRoot(upgradeCommand + " --force")
 			u.refuses("cd /srv/notes; /opt/old/colloid up -d", "has Colloid 0.0.2", "colloid version")
 
-			u.in("notes", "colloid up --wait $(colloid up --help | grep -q -e '--attach ' && echo --attach=false)")
+			u.in("notes", "colloid up --wait --attach=false")
 			u.awaitWords("notes", "colloid exec -T web cat /www/a", "note")
 		})
 	}
