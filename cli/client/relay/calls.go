@@ -180,8 +180,9 @@ func (c *confined) status() ([]byte, error) {
 	}
 
 	if ingress := all.Ingress; ingress != nil {
-		routes := keep(ingress.Routes, func(r api.Route) bool { return c.Covers(r.Workload) })
-		own.Ingress = &api.Ingress{Edges: ingress.Edges, Routes: routes, CA: ingress.CA}
+		isOwn := func(r api.Route) bool { return c.Covers(r.Workload) }
+		routes, proxies := keep(ingress.Routes, isOwn), keep(ingress.Proxies, isOwn)
+		own.Ingress = &api.Ingress{Edges: ingress.Edges, Routes: routes, Proxies: proxies, CA: ingress.CA}
 		for i := range ingress.Edges {
 			if e := &ingress.Edges[i]; e.Problem != "" { // it may name any site
 				e.Problem = "it has a problem; " + askAnAdmin

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -317,6 +318,21 @@ func TestShownFieldsExist(t *testing.T) {
 				t.Errorf("no reply has a %s", name)
 			} else if _, exists := found[name].FieldByName(field); !exists {
 				t.Errorf("%s has no field %s", name, field)
+			}
+		}
+	}
+}
+
+// Commands decide by these fields when a deploy is complete. Without one, they would wait longer, or fail, for a deploy key.
+func TestDeployKeySeesTheWholeStateOfItsWorkloads(t *testing.T) {
+	namesOtherProjects := []string{"NoOtherHost"}
+
+	for _, state := range []any{api.WorkloadStatus{}, api.InstanceInfo{}, api.Fetch{}, api.PushedImage{}, api.Release{}} {
+		of := reflect.TypeOf(state)
+		known := append(strings.Fields(shownFields[of.String()]), namesOtherProjects...)
+		for field := range of.Fields() {
+			if field.IsExported() && !slices.Contains(known, field.Name) {
+				t.Errorf("%v.%s is hidden: list it in shownFields, unless it can name another project", of, field.Name)
 			}
 		}
 	}

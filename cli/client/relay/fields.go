@@ -28,11 +28,14 @@ var shownFields = map[string]string{
 		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes Devices CPUMillicores MemoryMiB LimitsEnforced " +
 		"Forbidden Instances CPUPercent MemoryPercent DiskPercent VolumeSpaceMiB",
 	"api.NetworkInfo": "Reach Scope Translated",
-	"api.PushedImage": "Digest Cells",
+	"api.PushedImage": "Digest Cells Copying",
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
-		"Stopped Release Restoring VolumeGroup EveryCell RouteProblem HeldRequests ClosesPorts",
-	"api.InstanceInfo":   "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo",
+		"WasGood Stopped Release Restoring FromDocker VolumeGroup EveryCell RouteProblem HeldRequests ClosesPorts " +
+		"HasHealthCheck UnhealthyAfterSeconds",
+	"api.InstanceInfo": "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo " +
+		"Started Deadline Finishing Fetch",
+	"api.Fetch":          "Bytes Total Work",
 	"api.ConflictInfo":   "Key Digest Values",
 	"api.Explanation":    "Key State Reason Notes Ranking Denials Admission Runs",
 	"api.RankedCell":     "Cell Score Placed Fits Reason Instance",
@@ -53,14 +56,14 @@ var shownFields = map[string]string{
 	"api.ServiceInfo":    "Name Addresses Networks Backends Published",
 	"api.VIPInfo":        "Address Mode Owner Gateways Problems Ports",
 	"api.VIPPort":        "Address Workload Target Backends Path Translated",
-	"api.Ingress":        "Edges Routes CA",
+	"api.Ingress":        "Edges Routes Proxies CA",
 	"api.Edge":           "Cell Up Stopping HTTP HTTPS DNS Problem OnlyRecords Addresses Draining Impaired Unstable Suspected",
-	"api.Route":          "Host Path Workload Project Port TLS TimeoutSeconds HoldSeconds Expected Endpoints Rules Edges Probe",
+	"api.Route":          "Kind Host Path Workload Project Port TLS TimeoutSeconds HoldSeconds Expected Endpoints Rules Edges Probe",
 	"api.RouteProbe":     "State Failure Since Answered",
 	"api.RouteEndpoint":  "ID Cell Address State Replica Restarts Stopping Suspected",
 	"api.RouteReport":    "States Expires Error NeedsDNS IsRetrying Responses Held",
 
-	"api.Release":     "Project ID Number Time Operator Commit Summary RollbackTo Outcome Revisions RestorePlan",
+	"api.Release":     "Project ID Number Time Operator Commit Summary RollbackTo Outcome Revisions RestorePlan Refused",
 	"api.Revision":    "Key Spec Statement Skipped",
 	"api.KeptSecrets": "Digest Rotated Changes Launch IsEdit",
 
