@@ -124,7 +124,7 @@ func (m mutant) try(sound map[suite]bool) (test string, err error) {
 		return "", err
 	}
 
-	test, err = m.run("-overlay", overlay)
+	test, err = m.run("-overlay=" + overlay)
 	if err == nil && test == "" {
 		return "", fmt.Errorf("it survives the tests %s of %s", m.tests, m.directory)
 	}
@@ -150,11 +150,10 @@ func (m mutant) writeOverlay(directory string) (string, error) {
 }
 
 // run returns the first test of the suite that fails, or "". Code that does not compile is an error, and so is a suite
-// of which no test runs.
+// of which no test runs. The flags go into GOFLAGS, so that they also apply to the daemons that a test builds.
 func (s suite) run(flags ...string) (failed string, err error) {
-	arguments := slices.Concat([]string{"test", "-json", "-vet=off", "-failfast", "-run", s.tests}, flags, []string{"./" + s.directory})
-	command := exec.Command("go", arguments...)
-	command.Env = append(os.Environ(), "COLLOID_TIER=full")
+	command := exec.Command("go", "test", "-json", "-vet=off", "-failfast", "-run", s.tests, "./"+s.directory)
+	command.Env = append(os.Environ(), "COLLOID_TIER=full", "GOFLAGS="+os.Getenv("GOFLAGS")+" "+strings.Join(flags, " "))
 	command.Stderr = os.Stderr
 	events, exit := command.Output()
 
