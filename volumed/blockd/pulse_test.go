@@ -129,7 +129,10 @@ func TestALinkReturnsToTheDirectPath(t *testing.T) {
 	address := net.JoinHostPort("127.0.0.77", port)
 	v := newLinkedVolume(&Daemon{ctx: t.Context(), key: trusttest.Private("self")}, 1, address, detour.address)
 	send := func() { v.send(entryTo(1, 1)) }
-	awaitConn(t, detour.links, send)
+
+	// If the garbage collector closed this connection, the link would dial the direct address for that reason alone.
+	tunnel := awaitConn(t, detour.links, send)
+	defer tunnel.Close()
 
 	conn := awaitConn(t, listenAsPeer(t, address).links, send)
 	send()
