@@ -16,7 +16,7 @@ services:
 func (y *year) liveDirectory() {
 	h, _ := y.victim()
 	y.prepare(`mkdir -p notes/data; echo ' -1;' >notes/data/records; printf %s "$1" >notes/compose.yaml
-		tar -cf - notes | ssh "root@$2" 'rm -rf /srv/notes; tar -C /srv -xf -; sync'`, notesProject, h.Name)
+		tar -cf - notes | ssh "root@$2" 'rm -rf /srv/notes; tar -C /srv -xf -; sync'`, y.withDigests(notesProject), h.Name)
 	y.operate("cd notes; colloid up --wait")
 	y.operate("ssh root@" + h.Name + " 'cd /srv/notes; colloid volumes attach'")
 

@@ -157,14 +157,7 @@ func (y *year) preview() {
 	moved := strings.NewReplacer(".example.com", ".preview.test")
 	y.writeSources(y.deployed)
 
-	// The owner has pushed these images, so the pipeline has to name their digests.
-	project := moved.Replace(shopProject)
-	for image, user := range map[string]string{"localhost/postgres:1": "shop-db", "localhost/tools:1": "shop-report"} {
-		digest := y.prepare(`colloid get "$1" | awk '$1 == "sha256" { print $2 }'`, user)
-		y.must(expect(digest != "", "%s has no digest", user))
-		project = strings.ReplaceAll(project, image, image+"@sha256:"+digest)
-	}
-	y.write("preview.yaml", project)
+	y.write("preview.yaml", y.withDigests(moved.Replace(shopProject)))
 
 	began := time.Now()
 	y.operate(pipeline.runs("colloid up -f preview.yaml -p preview-1 --data-from shop --build --wait"))

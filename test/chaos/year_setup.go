@@ -121,6 +121,17 @@ func (y *year) createCluster() {
 	y.operate("colloid images push localhost/tools:1")
 }
 
+// withDigests adds their digests to the pushed images of a Compose file. A name alone works only for the operator who has pushed
+// the image, and not in a rebuilt cluster.
+func (y *year) withDigests(project string) string {
+	for image, user := range map[string]string{"localhost/postgres:1": "shop-db", "localhost/tools:1": "shop-report"} {
+		digest := y.prepare(`colloid get "$1" | awk '$1 == "sha256" { print $2 }'`, user)
+		y.must(expect(digest != "", "%s has no digest", user))
+		project = strings.ReplaceAll(project, image, image+"@sha256:"+digest)
+	}
+	return project
+}
+
 // addWitness follows the guide to make the vault the witness.
 func (y *year) addWitness() {
 	y.must(y.vault.InstallWitness(y.ctx, "dist"))
