@@ -236,7 +236,7 @@ tries=0
 until LC_ALL=C flock -o /run/colloid-install.lock sh "$work/install.sh" ${2:+--key "$work/key"} "${1:-$work}" </dev/null >"$work/log" 2>&1; do
 	tries=$((tries + 1))
 	if [ $tries = 60 ] || ! grep -q 'locked by ' "$work/log"; then
-		tail -n 5 "$work/log" >&2
+		tail -n 10 "$work/log" >&2 # dpkg and the installed package print several lines after the cause
 		exit 1
 	fi
 	sleep 5
