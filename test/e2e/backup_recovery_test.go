@@ -62,7 +62,7 @@ func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
 
 	s.formCluster(fresh)
 	s.setDestination(fresh, destination)
-	s.colloid(0, "restore", "--all")
+	s.colloid(0, "restore", "--all", "--accept", "open-ports")
 	s.awaitAnswers(1)
 	answer := s.colloid(0, s.withFile("run", 1, "app", "psql", "-qAt", "-v", "ON_ERROR_STOP=1", "-c", "CREATE EXTENSION amcheck",
 		"-c", "SELECT bt_index_parent_check('visits_pkey', true)",

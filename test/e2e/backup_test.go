@@ -311,16 +311,18 @@ func (f *backupFixture) awaitRestic(argument string) (host *cluster.Cell, pid in
 
 // findRestic looks only once at each process, because on a busy machine a short command could end during a longer search.
 func (f *backupFixture) findRestic(argument string) (host *cluster.Cell, pid int) {
+	cells := f.Running()
 	entries, _ := os.ReadDir("/proc")
 	for _, entry := range entries {
-		line, _ := os.ReadFile("/proc/" + entry.Name() + "/cmdline")
-		if !strings.Contains(string(line), "restic\x00") || !strings.Contains(string(line), argument) {
-			continue
-		}
-
+		// The directory comes first, because reading the command line of another test's process can block for seconds.
 		directory, _ := os.Readlink("/proc/" + entry.Name() + "/cwd")
-		for _, cell := range f.Running() {
-			if strings.HasPrefix(directory, cell.Directory+"/") {
+		for _, cell := range cells {
+			if !strings.HasPrefix(directory, cell.Directory+"/") {
+				continue
+			}
+
+			line, _ := os.ReadFile("/proc/" + entry.Name() + "/cmdline")
+			if strings.Contains(string(line), "restic\x00") && strings.Contains(string(line), argument) {
 				pid, _ = strconv.Atoi(entry.Name())
 				return cell, pid
 			}
