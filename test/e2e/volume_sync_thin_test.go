@@ -348,7 +348,13 @@ func fillAllHosts(t *testing.T, cutsPower bool) {
 	for _, w := range writers {
 		f.wait("the synced data of "+w.name, func(context.Context) error { return w.verify(f.dataOf(w.name, "ok", "degraded")) })
 	}
-	if shown := availableMiB(f.dataOf("db", "ok", "degraded")); shown > 0 {
+
+	// The power may have failed before the volume could store that it has used its allowance.
+	var allowanceMiB int64
+	if cutsPower {
+		allowanceMiB = 2
+	}
+	if shown := availableMiB(f.dataOf("db", "ok", "degraded")); shown > allowanceMiB {
 		t.Errorf("the volume shows %d MiB on full hosts", shown)
 	}
 
