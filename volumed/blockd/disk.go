@@ -245,8 +245,11 @@ func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
 	d.files.extend(size)
 	daemon := d.volume.daemon
 	volumes := daemon.allVolumes()
+
+	// In this order, a view that ends meanwhile counts twice for a moment. Otherwise its space would not count at all.
+	scratches := daemon.evictableScratchBytes()
 	space := daemon.disk.measure(d.volume, max(1, len(volumes)), borrow)
-	space.Reclaimable += daemon.evictableScratchBytes()
+	space.Reclaimable += scratches
 
 	// Histories of about the same size are thinned together, so that one which cannot be thinned now does not hold up the others.
 	own := d.volume.evictable.Load()

@@ -96,7 +96,8 @@ func (s *evictableScratch) Write(p []byte, offset int64) error {
 	return err
 }
 
+// Close counts the file until its space is free. In between, the volumes would look full.
 func (s *evictableScratch) Close() error {
-	s.daemon.scratches.Delete(s)
+	defer s.daemon.scratches.Delete(s)
 	return s.scratchFile.Close()
 }

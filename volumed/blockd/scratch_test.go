@@ -75,6 +75,29 @@ func TestABackupOfThePresentDataLeavesTheVolumesTheirRoom(t *testing.T) {
 	}
 }
 
+// The kernel takes a while to free a large file. A pipe stands in for that, because closing it waits until it is unused.
+func TestAScratchFileCountsAsRoomUntilItIsFreed(t *testing.T) {
+	pipe, writer, err := os.Pipe()
+	mustSucceed(t, err)
+	defer writer.Close()
+
+	daemon := new(Daemon)
+	scratch := daemon.trackScratch(scratchFile{File: pipe})
+	scratch.evictable.Store(extentSize)
+
+	raw, err := pipe.SyscallConn()
+	mustSucceed(t, err)
+	closed := make(chan error)
+	mustSucceed(t, raw.Control(func(uintptr) {
+		go func() { closed <- scratch.Close() }()
+		testenv.Eventually(t, "the closing to begin", func() bool { return raw.Control(func(uintptr) {}) != nil })
+		if daemon.evictableScratchBytes() == 0 {
+			t.Error("the space is neither free nor evictable")
+		}
+	}))
+	mustSucceed(t, <-closed)
+}
+
 func TestAnExportFromABackupLeavesTheVolumesTheirRoom(t *testing.T) {
 	o := newSoleOwner(t)
 	scratch, reclaimable := o.scratchOnDisk()
