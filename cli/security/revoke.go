@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/verify"
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
 
@@ -55,8 +56,8 @@ have joined after it. If there are such cells, the command lists them and change
 each one. The word "others" names all remaining ones. The cell on which you run the command always stays.
 
 The command waits up to five seconds for the other cells to confirm the revocation, names those that have not, and
-fails if none has. It then lists the secrets that the cell could have read and the workloads that were last applied on
-it. Repeat it with the cell ID to see the lists again.`,
+fails if none has. It then lists the secrets that the cell could have read, the operator keys that stay valid, and the
+workloads that were last applied on the cell. Repeat it with the cell ID to see the lists again.`,
 		Example: `  colloid cells revoke node3
   colloid cells revoke node2 --keep others
   colloid cells revoke node1 --keep node2 --keep node3 --expel others`,
@@ -230,7 +231,7 @@ func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFla
 			return err
 		}
 	} else {
-		printRevocation(a, status, id, reply)
+		printRevocation(a, status, id, reply, operatorNames(s))
 	}
 
 	return cmp.Or(reportUnconfirmed(a, status, out, reply.Unconfirmed), dropErr)
@@ -286,7 +287,22 @@ func reportUnconfirmed(a *client.App, status *api.Status, expelled, unconfirmed 
 		"  Keep this cell running, and repeat the command on a cell that reaches the others.")
 }
 
-func printRevocation(a *client.App, status *api.Status, id string, reply api.RevokeReply) {
+// operatorNames returns the names of the roster's admins and deploy keys. Nothing records on which machines those keys are stored.
+func operatorNames(s *client.Session) (names []string) {
+	registers, err := s.Read()
+	if err != nil {
+		return []string{"(cannot read the roster: " + err.Error() + ")"}
+	}
+
+	for _, o := range registers.Operators() {
+		if o.Role != trust.RoleControl {
+			names = append(names, o.Name+" ("+o.Role+")")
+		}
+	}
+	return names
+}
+
+func printRevocation(a *client.App, status *api.Status, id string, reply api.RevokeReply, operators []string) {
 	a.Data("%s revoked", output.Printable(describeCells(status.Cells, id)[0]))
 	a.Data("Earlier join tokens, token files and windows are invalid; `colloid cluster token` prints the new token.")
 	section := func(title string, lines []string) {
@@ -313,6 +329,7 @@ func printRevocation(a *client.App, status *api.Status, id string, reply api.Rev
 			credentialsOf(f, append([]string{id}, reply.Expelled...)))
 	}
 
+	section("These operator keys stay valid. If that host stored one, such as link-HOST, remove it with `colloid trust rm NAME`:", operators)
 	section("These workloads were last applied on an expelled cell, and keep running. Check them:", reply.Workloads)
 	section("These cells remain members. Revoke any that you do not recognize:", describeCells(status.Cells, reply.Remaining...))
 }

@@ -21,6 +21,17 @@ func TestRevokeNeedsTheIDOfARebuiltHost(t *testing.T) {
 	d.Run("", "cells", "revoke", "00000000000000b3").ExpectError(t, 0, "no member")
 }
 
+func TestRevokeNamesTheOperatorKeysThatStayValid(t *testing.T) {
+	const stolen = "00000000000000b1"
+	d := clitest.New(t)
+	d.Status.Cells = []api.CellInfo{{ID: stolen, Hostname: "n1", State: "alive"}}
+
+	r := d.Run("", "cells", "revoke", "n1")
+	if !strings.Contains(r.Output, "colloid trust rm") || !strings.Contains(r.Output, "\n  ci (deploy)\n") {
+		t.Errorf("the output lacks the deploy key: %+v", r)
+	}
+}
+
 func TestAdmissionsAreReported(t *testing.T) {
 	const unadmitted, absent, revoked = "00000000000000b1", "00000000000000b2", "00000000000000b3"
 	d := clitest.New(t)
