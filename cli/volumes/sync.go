@@ -126,7 +126,7 @@ func syncRisk(v *api.VolumeStatus) string {
 
 	switch {
 	case voters > 2 || current == 2:
-		return "unsynced (~5s)"
+		return "unsynced writes" // write_back decides for how long
 	case voters == 2:
 		return "recent writes" // the owner may be writing alone
 	}

@@ -36,7 +36,7 @@ func TestImportOfUnknownSizeWarns(t *testing.T) {
 
 func TestAHealthySynchronousVolumeRisksItsUnsyncedWrites(t *testing.T) {
 	voter := api.VolumeReplica{Member: true, Voter: true}
-	if got := syncRisk(&api.VolumeStatus{Replicas: []api.VolumeReplica{voter, voter, voter}}); !strings.Contains(got, "unsynced (~5s)") {
+	if got := syncRisk(&api.VolumeStatus{Replicas: []api.VolumeReplica{voter, voter, voter}}); !strings.Contains(got, "unsynced writes") {
 		t.Errorf("AT RISK is %q", got)
 	}
 }
