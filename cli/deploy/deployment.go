@@ -30,6 +30,8 @@ type Deployment struct {
 	AfterSnapshots func(*Change) error
 	// AfterRelease, if set, runs once the workloads are written, however they fare.
 	AfterRelease func(*Change) error
+	// AfterFills, if set, gets the volumes that the deployment has filled, before it waits for the workloads.
+	AfterFills func([]*volumes.Fill)
 
 	Summary    string // replaces the list of changes
 	RollbackTo uint32 // see api.Release
@@ -104,6 +106,9 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 
 	if err := filler.FillRemaining(ctx, s); err != nil {
 		return err
+	}
+	if d.AfterFills != nil {
+		d.AfterFills(filler.Filled)
 	}
 	return cmp.Or(d.Finish(ctx, s, d.Wait), late)
 }

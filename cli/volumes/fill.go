@@ -208,6 +208,19 @@ func Members(ctx context.Context, s *client.Session, status *api.Status, group s
 	return slices.Sorted(maps.Keys(existing)), err
 }
 
+// IsUnfinished reports whether deployed workloads wait for a volume that still has no data, as after an interrupted deploy. It
+// reports false if the volume's owner does not answer.
+func IsUnfinished(ctx context.Context, s *client.Session, status *api.Status, planned *plan.Fill) bool {
+	fill := Fill{Use: planned.Use}
+	mayWait := fill.IsAwaited && fill.IsUsed && !fill.IsRestore && !fill.hasRunIn(status)
+	if !mayWait {
+		return false
+	}
+
+	members, err := Members(ctx, s, status, planned.Group)
+	return err == nil && !slices.Contains(members, planned.Source.Volume)
+}
+
 // compare warns if the directory differs from the one that has filled the volume.
 func (f *Fill) compare(a *client.App, fingerprint []byte) {
 	switch {

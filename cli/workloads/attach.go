@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -43,9 +44,13 @@ type directoryChoice struct {
 	project *compose.Project
 	flag    attachFlag
 	imports volumes.Import
+	// upCommand is set for a command without --attach. It is the `up` with which a script deploys the same services.
+	upCommand string
 
-	isMade bool
-	chosen []live.Candidate // none has an obstacle
+	isMade  bool
+	chosen  []live.Candidate // none has an obstacle
+	tried   []string         // the volumes of those that attachFilled has handled
+	failure error            // from attachFilled
 }
 
 // watchDirectories has a deployment make the choice once it has a plan, and before its first change.
@@ -62,10 +67,20 @@ func (f *applyFlags) watchDirectories(ctx context.Context, s *client.Session, d 
 	case f.attach.value && !live.IsHost(s):
 		return nil, exit.Rejected("--attach needs a host of the cluster, with Colloid's package and systemd\n" +
 			"  Leave out the flag, or run the command on the host that has the project's directory.")
-	case hasOwnData && !f.DryRun && len(d.Sources) > 0:
-		d.Preview = func(c *deploy.Change) (bool, error) { return false, choice.make(ctx, c) }
+	case hasOwnData && !f.DryRun:
+		choice.watch(ctx, d)
 	}
 	return choice, nil
+}
+
+// watch adds the choice to the steps of a deployment. finish must follow.
+func (d *directoryChoice) watch(ctx context.Context, deployment *deploy.Deployment) {
+	if len(deployment.Sources) == 0 {
+		return
+	}
+
+	deployment.Preview = func(c *deploy.Change) (bool, error) { return false, d.make(ctx, c) }
+	deployment.AfterFills = func(filled []*volumes.Fill) { d.attachFilled(ctx, filled) }
 }
 
 func (d *directoryChoice) make(ctx context.Context, c *deploy.Change) error {
@@ -78,7 +93,7 @@ func (d *directoryChoice) make(ctx context.Context, c *deploy.Change) error {
 	if err != nil {
 		return err
 	}
-	if fills := d.undecided(c); len(refusals) == 0 && len(fills) > 0 && live.IsHost(d.session) {
+	if fills := d.undecided(ctx, c); len(refusals) == 0 && len(fills) > 0 && live.IsHost(d.session) {
 		refusals, err = d.choose(ctx, d.candidates(c, fills))
 	}
 	if err != nil {
@@ -130,13 +145,13 @@ func (d *directoryChoice) choose(ctx context.Context, all []live.Candidate) (ref
 	}
 
 	if lacksChoice && len(d.chosen) > 0 {
-		refusals = append(refusals, refuseScript(d.chosen))
+		refusals = append(refusals, d.refuseScript())
 	}
 	return refusals, err
 }
 
-// undecided returns the fills that the choice is about, by volume: those of new volumes, or with --attach all that are not live.
-func (d *directoryChoice) undecided(c *deploy.Change) map[string]*plan.Fill {
+// undecided returns the fills that the choice is about, by volume: those of volumes without data, or with --attach all that are not live.
+func (d *directoryChoice) undecided(ctx context.Context, c *deploy.Change) map[string]*plan.Fill {
 	fills := map[string]*plan.Fill{}
 	for _, fill := range c.Fills {
 		// A volume that nothing has used stays new. Only the deploy that creates its service may refuse it.
@@ -145,8 +160,10 @@ func (d *directoryChoice) undecided(c *deploy.Change) map[string]*plan.Fill {
 		})
 		isDue := fill.IsUsed || (fillsLater(fill) && createsUser)
 
-		isFirst := fill.IsNew && isDue && d.isFilledHere(c, fill.Source)
-		isLacking := d.flag.value && !live.IsAttached(d.session.App, fill.Source.Directory, fill.Source.Volume)
+		isAttached := live.IsAttached(d.session.App, fill.Source.Directory, fill.Source.Volume)
+		lacksData := fill.IsNew || (!isAttached && volumes.IsUnfinished(ctx, d.session, c.Status, fill))
+		isFirst := lacksData && isDue && d.isFilledHere(c, fill.Source)
+		isLacking := d.flag.value && !isAttached
 		if isFirst || isLacking {
 			fills[fill.Source.Volume] = fill
 		}
@@ -198,9 +215,14 @@ func (d *directoryChoice) attachable(filled []*volumes.Fill) (names []string) {
 	return names
 }
 
-// refuseScript returns the refusal for a script that could attach some directories, and has not said whether it wants to.
-func refuseScript(all []live.Candidate) accept.Refusal {
-	return accept.Refusal{Name: accept.StaleDirectory, Message: "a script must choose whether this host shares " + namesOfDirectories(all) + " with the services\n" +
+// refuseScript returns the refusal for a script that could attach the chosen directories, and has not said whether it wants to.
+func (d *directoryChoice) refuseScript() accept.Refusal {
+	message := "a script must choose whether this host shares " + namesOfDirectories(d.chosen) + " with the services\n"
+	if d.upCommand != "" {
+		message += "  First run `" + d.upCommand + "` with one of these flags.\n"
+	}
+
+	return accept.Refusal{Name: accept.StaleDirectory, Message: message +
 		"  With --attach, the directory has the current data, as under Docker. Deleting its files then deletes the data.\n" +
 		"  With --attach=false, it keeps today's files, and a backup of that path gets no new data."}
 }
@@ -224,7 +246,20 @@ func namesOfDirectories(all []live.Candidate) string {
 	return strings.Join(names, " and ")
 }
 
-// finish attaches the chosen directories, and adds a failure to the outcome of the deployment. It does so even if the services have
+// attachFilled attaches the chosen directories that have just filled their volumes. The operator may interrupt the wait for the
+// services, and the next deploy then has no choice to make.
+func (d *directoryChoice) attachFilled(ctx context.Context, filled []*volumes.Fill) {
+	for _, fill := range filled {
+		d.tried = append(d.tried, fill.Volume)
+	}
+
+	due := slices.DeleteFunc(slices.Clone(d.chosen), func(c live.Candidate) bool { return !d.hasTried(c) })
+	d.failure = live.AttachAll(ctx, d.session, d.project, due, live.AttachOptions{})
+}
+
+func (d *directoryChoice) hasTried(c live.Candidate) bool { return slices.Contains(d.tried, c.Volume) }
+
+// finish attaches the other chosen directories, and adds a failure to the outcome of the deployment. It does so even if the services have
 // not become ready, because the next deploy is no longer the first.
 func (d *directoryChoice) finish(ctx context.Context, deployment *deploy.Deployment, outcome error) error {
 	if len(d.chosen) == 0 || len(deployment.Steps) == 0 || ctx.Err() != nil {
@@ -232,17 +267,22 @@ func (d *directoryChoice) finish(ctx context.Context, deployment *deploy.Deploym
 	}
 
 	// A deploy that copies nothing need not have waited for its volumes.
+	left := slices.DeleteFunc(slices.Clone(d.chosen), d.hasTried)
 	err := d.session.Await(ctx, client.Within(client.DefaultTimeout, func() (bool, error) {
 		status, err := d.session.Status()
 		isPending := func(c live.Candidate) bool {
 			v := plan.FindVolume(status, c.Group)
 			return v == nil || v.Owner == ""
 		}
-		return err == nil && (outcome != nil || !slices.ContainsFunc(d.chosen, isPending)), err
+		return err == nil && (outcome != nil || !slices.ContainsFunc(left, isPending)), err
 	}))
 	if err == nil || errors.Is(err, client.ErrTimeout) {
-		err = live.AttachAll(ctx, d.session, d.project, d.chosen, live.AttachOptions{})
+		err = live.AttachAll(ctx, d.session, d.project, left, live.AttachOptions{})
 	}
+	if d.failure != nil && err != nil {
+		err = exit.WithLine(d.failure, err.Error())
+	}
+	err = cmp.Or(err, d.failure)
 
 	const remedy = "the project is deployed, but not all of its directories are live\n  Remove the cause, and run `colloid volumes attach`."
 	switch {

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/workloads"
+	"colloid.net/ipc/api"
 	"colloid.net/test/clitest"
 )
 
@@ -41,7 +42,9 @@ func firstDeploy(t *testing.T, keys string, use plan.Use, result plan.Result) (*
 	step := &plan.Step{Result: result}
 	step.Key, step.Spec = block.Key(), block.Spec
 	use.Workloads = []string{step.Key}
-	return project, &deploy.Change{Plan: &plan.Plan{Steps: []*plan.Step{step}, Fills: []*plan.Fill{{Source: block.Fills[0], Use: use}}}}
+	change := &deploy.Change{Plan: &plan.Plan{Steps: []*plan.Step{step}, Fills: []*plan.Fill{{Source: block.Fills[0], Use: use}}}}
+	change.Status = new(api.Status)
+	return project, change
 }
 
 func TestAFirstDeployRefusesADirectoryThatItCannotAttach(t *testing.T) {

@@ -12,5 +12,5 @@ import (
 // ChooseDirectories makes the choice of a deploy without --attach, as if this machine were a host.
 func ChooseDirectories(ctx context.Context, s *client.Session, project *compose.Project, c *deploy.Change) ([]accept.Refusal, error) {
 	d := &directoryChoice{session: s, project: project}
-	return d.choose(ctx, d.candidates(c, d.undecided(c)))
+	return d.choose(ctx, d.candidates(c, d.undecided(ctx, c)))
 }

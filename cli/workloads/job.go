@@ -130,7 +130,7 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 	flags.files.registerPullPolicy(command)
 	flags.build.register(command)
 	flags.files.registerSelfContained(command)
-	a.RegisterAccept(command, accept.NewVolume, accept.NoSnapshot)
+	a.RegisterAccept(command, accept.NewVolume, accept.NoSnapshot, accept.StaleDirectory)
 	set := command.Flags()
 	set.SetInterspersed(false)
 	set.StringArrayVarP(&flags.variables, "env", "e", nil, "set NAME=VALUE, or pass on the local NAME; may be repeated")

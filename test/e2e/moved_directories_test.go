@@ -161,6 +161,43 @@ func TestEveryPathOfAMoveIsCurrent(t *testing.T) {
 	})
 }
 
+func TestEveryCommandThatFillsAServicesVolumeMakesTheChoice(t *testing.T) {
+	testenv.Full(t)
+	needDockerHost(t)
+	t.Parallel()
+	h := startDockerBoxes(t)
+	h.writeFile("wiki.yaml", `services:
+  web: {image: "box:1", stop_signal: SIGKILL, command: sleep 100000, volumes: ["./pages:/www"]}
+  tool: {image: "box:1", profiles: [tools], depends_on: [web]}
+`)
+	h.asRoot(`for name in run waited copied; do install -D ~admin/wiki.yaml /srv/$name/compose.yaml; install -D /etc/hostname /srv/$name/pages/old; done
+		colloid init localhost; docker save box:1 >/root/box.tar; colloid images load /root/box.tar`)
+	const isLive = "colloid exec -T web touch /www/new; test -e pages/new"
+
+	h.step("run creates the service", func() {
+		h.expectAs("root", 2, "cd /srv/run; colloid run --rm tool true", "`colloid up -d web`", "--attach=false")
+		h.asRoot(`cd /srv/run; test -z "$(colloid ps -aq)"`)
+		h.shell(`echo y | ssh -tt root@host1 'cd /srv/run; colloid run -T --rm tool true'`, "Attach ./pages?", "./pages is live")
+		h.asRoot("cd /srv/run; " + isLive)
+	})
+
+	h.step("up is killed while it waits", func() {
+		h.asRoot(`cd /srv/waited; sed -i 's/  web: {/&healthcheck: {test: "false", start_period: 1h}, /' compose.yaml
+			systemd-run --same-dir --unit=up --setenv=HOME=/root colloid up --wait --attach --timeout 0`)
+		h.awaitText("journalctl -u up", "./pages is live")
+		h.asRoot("systemctl kill -s KILL up")
+		h.awaitText("cd /srv/waited; "+isLive, "")
+	})
+
+	// The service then waits for its data, as it does after an interrupted copy.
+	h.step("up has copied nothing", func() {
+		h.asRoot("cd /srv/copied; colloid up -d --no-start --attach=false; timeout 5 colloid start || true")
+		h.awaitText(`colloid volumes -o json | tr -d ' \n' | grep -Po '"name":"copied.*?"serving":\K\w+'`, "true")
+		h.expectAs("root", 2, "cd /srv/copied; colloid up -d", "a script must choose")
+		h.asRoot("cd /srv/copied; colloid up -d --attach; test -e pages/old; " + isLive)
+	})
+}
+
 func TestArchivesOfAMovedProjectAreCurrentOrFail(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)

@@ -32,6 +32,24 @@ var directoryMutants = []mutant{
 		edits: []edit{{`command == "run" && isInForeground(arguments)`, `command == "run"`}},
 		suite: suite{"cli/docker/link", "TestOnlyAForegroundRun"},
 	},
+	{
+		name:  "directories-run-makes-no-choice",
+		file:  "cli/workloads/services.go",
+		edits: []edit{{"directories.watch(ctx, &d)", ""}},
+		suite: suite{"test/e2e", "TestEveryCommandThatFills"},
+	},
+	{
+		name:  "directories-attached-only-after-the-wait",
+		file:  "cli/deploy/deployment.go",
+		edits: []edit{{"d.AfterFills(filler.Filled)", ""}},
+		suite: suite{"test/e2e", "TestEveryCommandThatFills"},
+	},
+	{
+		name:  "directories-repeated-up-makes-no-choice",
+		file:  "cli/volumes/fill.go",
+		edits: []edit{{"if !mayWait {", "if !mayWait || true {"}},
+		suite: suite{"test/e2e", "TestEveryCommandThatFills"},
+	},
 }
 
 func init() { mutants = append(mutants, directoryMutants...) }
