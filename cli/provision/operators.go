@@ -75,11 +75,26 @@ func currentRoster(s *client.Session, root trust.Key) ([]trust.Operator, error) 
 	return slices.DeleteFunc(verified.Operators(), func(o trust.Operator) bool { return o.Role == trust.RoleControl }), nil
 }
 
+// appliedRoster returns the operators of the file that was applied last. Until the operator has confirmed a host, as after a pull, it
+// asks the unconfirmed hosts. A forged copy can only take rights away, whereas no copy would give a removed key its rights back.
+func (c *change) appliedRoster() (roster []trust.Operator) {
+	if c.applied.Cluster != "" {
+		return c.applied.Roster()
+	}
+
+	for _, h := range c.hosts {
+		if h != nil && h.record.file.Cluster == c.file.Cluster {
+			roster = append(roster, h.record.file.Roster()...)
+		}
+	}
+	return roster
+}
+
 // planLostKeys removes the operator lines of host policy whose keys lose their place among the operators. Such a line lets a key
 // run commands and read secrets, whatever the roster says.
 func (c *change) planLostKeys() error {
 	var lost []string
-	for _, o := range slices.Concat(c.applied.Roster(), c.roster.current, []trust.Operator{c.roster.dismissed}) {
+	for _, o := range slices.Concat(c.appliedRoster(), c.roster.current, []trust.Operator{c.roster.dismissed}) {
 		if !o.Key.IsZero() && c.file.Operator(o.Key) == nil {
 			lost = append(lost, o.Key.String())
 		}
@@ -199,7 +214,7 @@ func (c *change) planWithoutRoster(cause error) error {
 // planOperator handles an operator of the file whom the roster lacks or, if isListed, has with another key or role.
 func (c *change) planOperator(o trust.Operator, isListed bool) {
 	// If this entry was applied before, the roster has changed since, and is newer than the file.
-	isOutdated := o.Name != c.roster.requested && hasOperator(c.applied.Roster(), o)
+	isOutdated := o.Name != c.roster.requested && hasOperator(c.appliedRoster(), o)
 	if isOutdated && !isListed {
 		c.app.Talk("operator %s was removed from the roster, and is now removed from the cluster file too", o.Name)
 		c.file.RemoveOperator(o.Name)
