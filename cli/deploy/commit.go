@@ -18,10 +18,18 @@ import (
 var ErrConflict = exit.Silent(exit.Conflict)
 
 // Commit plans a goal, writes it without recording a release, and waits as the flags say.
-func Commit(ctx context.Context, s *client.Session, goal plan.Goal, flags Flags) (c *Change, err error) {
+func Commit(ctx context.Context, s *client.Session, goal plan.Goal, flags Flags) (*Change, error) {
+	return CommitIf(ctx, s, goal, flags, func(*Change) error { return nil })
+}
+
+// CommitIf is like Commit, but first lets admit refuse the plan.
+func CommitIf(ctx context.Context, s *client.Session, goal plan.Goal, flags Flags, admit func(*Change) error) (c *Change, err error) {
 	err = s.Atomically(func() error {
 		c, err = Prepare(s, goal)
 		if err != nil {
+			return err
+		}
+		if err := admit(c); err != nil {
 			return err
 		}
 		if err := c.Review(flags, AskIfNeeded); err != nil {

@@ -208,15 +208,15 @@ func Members(ctx context.Context, s *client.Session, status *api.Status, group s
 	return slices.Sorted(maps.Keys(existing)), err
 }
 
-// IsUnfinished reports whether deployed workloads wait for a volume that still has no data, as after an interrupted deploy. It
-// reports false if the volume's owner does not answer.
+// IsUnfinished reports whether deployed workloads wait for a volume that still has no data, as after an interrupted deploy.
 func IsUnfinished(ctx context.Context, s *client.Session, status *api.Status, planned *plan.Fill) bool {
 	fill := Fill{Use: planned.Use}
 	mayWait := fill.IsAwaited && fill.IsUsed && !fill.IsRestore && !fill.hasRunIn(status)
-	if !mayWait {
-		return false
-	}
+	return mayWait && IsAbsent(ctx, s, status, planned)
+}
 
+// IsAbsent reports whether the owner of a fill's group has answered that the volume has no data.
+func IsAbsent(ctx context.Context, s *client.Session, status *api.Status, planned *plan.Fill) bool {
 	members, err := Members(ctx, s, status, planned.Group)
 	return err == nil && !slices.Contains(members, planned.Source.Volume)
 }

@@ -38,14 +38,26 @@ func (f *attachFlag) register(a *client.App, command *cobra.Command) {
 
 func (f attachFlag) isSet() bool { return f.flag != nil && f.flag.Changed }
 
+// check refuses an --attach that could have no effect. hasOwnData is set if a project's directories fill the volumes.
+func (f attachFlag) check(s *client.Session, hasOwnData bool) error {
+	switch {
+	case f.value && !hasOwnData:
+		return exit.Rejected("--attach needs a Compose project whose directories fill its volumes\n" +
+			"  Leave out the flag, and run `colloid volumes attach` afterwards.")
+	case f.value && !live.IsHost(s):
+		return exit.Rejected("--attach needs a host of the cluster, with Colloid's package and systemd\n" +
+			"  Leave out the flag, or run the command on the host that has the project's directory.")
+	}
+	return nil
+}
+
 // directoryChoice decides which directories one deploy makes live.
 type directoryChoice struct {
 	session *client.Session
 	project *compose.Project
 	flag    attachFlag
 	imports volumes.Import
-	// upCommand is set for a command without --attach. It is the `up` with which a script deploys the same services.
-	upCommand string
+	job     *draft // nil unless the choice is about the volumes of a one-off job
 
 	isMade  bool
 	chosen  []live.Candidate // none has an obstacle
@@ -59,15 +71,14 @@ func (f *applyFlags) watchDirectories(ctx context.Context, s *client.Session, d 
 	getsOtherData := files.copiesProject || files.awaitImport
 	hasOwnData := files.opened != nil && !files.selfContained && !getsOtherData
 
-	switch {
-	case f.endsMove:
-	case f.attach.value && !hasOwnData:
-		return nil, exit.Rejected("--attach needs a Compose project whose directories fill its volumes\n" +
-			"  Leave out the flag, and run `colloid volumes attach` afterwards.")
-	case f.attach.value && !live.IsHost(s):
-		return nil, exit.Rejected("--attach needs a host of the cluster, with Colloid's package and systemd\n" +
-			"  Leave out the flag, or run the command on the host that has the project's directory.")
-	case hasOwnData && !f.DryRun:
+	if f.endsMove {
+		return choice, nil
+	}
+	if err := f.attach.check(s, hasOwnData); err != nil {
+		return nil, err
+	}
+
+	if hasOwnData && !f.DryRun {
 		choice.watch(ctx, d)
 	}
 	return choice, nil
@@ -89,10 +100,16 @@ func (d *directoryChoice) make(ctx context.Context, c *deploy.Change) error {
 	}
 	d.isMade = true
 
-	refusals, err := live.CheckPlaces(d.session, c.Fills)
+	// A one-off job leaves no service behind that a path would stand for.
+	var refusals []accept.Refusal
+	var err error
+	if d.job == nil {
+		refusals, err = live.CheckPlaces(d.session, c.Fills)
+	}
 	if err != nil {
 		return err
 	}
+
 	if fills := d.undecided(ctx, c); len(refusals) == 0 && len(fills) > 0 && live.IsHost(d.session) {
 		refusals, err = d.choose(ctx, d.candidates(c, fills))
 	}
@@ -145,7 +162,7 @@ func (d *directoryChoice) choose(ctx context.Context, all []live.Candidate) (ref
 	}
 
 	if lacksChoice && len(d.chosen) > 0 {
-		refusals = append(refusals, d.refuseScript())
+		refusals = append(refusals, refuseScript(d.chosen))
 	}
 	return refusals, err
 }
@@ -160,15 +177,31 @@ func (d *directoryChoice) undecided(ctx context.Context, c *deploy.Change) map[s
 		})
 		isDue := fill.IsUsed || (fillsLater(fill) && createsUser)
 
-		isAttached := live.IsAttached(d.session.App, fill.Source.Directory, fill.Source.Volume)
-		lacksData := fill.IsNew || (!isAttached && volumes.IsUnfinished(ctx, d.session, c.Status, fill))
-		isFirst := lacksData && isDue && d.isFilledHere(c, fill.Source)
-		isLacking := d.flag.value && !isAttached
+		isFirst := isDue && d.isFirstUse(ctx, c, fill) && d.isFilledHere(c, fill.Source)
+		isLacking := d.flag.value && !d.isAttached(fill)
 		if isFirst || isLacking {
 			fills[fill.Source.Volume] = fill
 		}
 	}
 	return fills
+}
+
+func (d *directoryChoice) isAttached(fill *plan.Fill) bool {
+	return live.IsAttached(d.session.App, fill.Source.Directory, fill.Source.Volume)
+}
+
+// isFirstUse reports whether a command gives a volume its first service, or its first data.
+func (d *directoryChoice) isFirstUse(ctx context.Context, c *deploy.Change, fill *plan.Fill) bool {
+	isJob := d.job != nil
+	switch {
+	case fill.IsNew && !isJob:
+		return true
+	case d.isAttached(fill):
+		return false
+	case fill.IsNew: // a volume that only one-off jobs mount is new to each of them
+		return plan.FindVolume(c.Status, fill.Group) == nil || volumes.IsAbsent(ctx, d.session, c.Status, fill)
+	}
+	return !isJob && volumes.IsUnfinished(ctx, d.session, c.Status, fill)
 }
 
 // fillsLater reports whether a new volume gets its files only from a later command, which may not attach its directory.
@@ -180,6 +213,10 @@ var errUnused = errors.New("this command starts no service that uses it, so its 
 // candidates returns the directories of some fills.
 func (d *directoryChoice) candidates(c *deploy.Change, fills map[string]*plan.Fill) []live.Candidate {
 	specs := plan.SpecsOf(c.Steps)
+	if d.job != nil { // the project knows no directories under the job's name
+		specs = map[string]*workload.Spec{d.job.basis: specs[d.job.Key]}
+	}
+
 	all := slices.DeleteFunc(live.Candidates(d.project, specs, nil), func(c live.Candidate) bool { return fills[c.Volume] == nil })
 	for i, directory := range all {
 		if directory.Obstacle == nil && fillsLater(fills[directory.Volume]) {
@@ -215,14 +252,9 @@ func (d *directoryChoice) attachable(filled []*volumes.Fill) (names []string) {
 	return names
 }
 
-// refuseScript returns the refusal for a script that could attach the chosen directories, and has not said whether it wants to.
-func (d *directoryChoice) refuseScript() accept.Refusal {
-	message := "a script must choose whether this host shares " + namesOfDirectories(d.chosen) + " with the services\n"
-	if d.upCommand != "" {
-		message += "  First run `" + d.upCommand + "` with one of these flags.\n"
-	}
-
-	return accept.Refusal{Name: accept.StaleDirectory, Message: message +
+// refuseScript returns the refusal for a script that could attach some directories, and has not said whether it wants to.
+func refuseScript(all []live.Candidate) accept.Refusal {
+	return accept.Refusal{Name: accept.StaleDirectory, Message: "a script must choose whether this host shares " + namesOfDirectories(all) + " with the services\n" +
 		"  With --attach, the directory has the current data, as under Docker. Deleting its files then deletes the data.\n" +
 		"  With --attach=false, it keeps today's files, and a backup of that path gets no new data."}
 }
@@ -259,30 +291,41 @@ func (d *directoryChoice) attachFilled(ctx context.Context, filled []*volumes.Fi
 
 func (d *directoryChoice) hasTried(c live.Candidate) bool { return slices.Contains(d.tried, c.Volume) }
 
-// finish attaches the other chosen directories, and adds a failure to the outcome of the deployment. It does so even if the services have
-// not become ready, because the next deploy is no longer the first.
-func (d *directoryChoice) finish(ctx context.Context, deployment *deploy.Deployment, outcome error) error {
-	if len(d.chosen) == 0 || len(deployment.Steps) == 0 || ctx.Err() != nil {
-		return outcome
+// attachRest attaches the chosen directories that attachFilled has not handled, and returns the failures of both. It waits for
+// their volumes if the workloads can be expected to create them.
+func (d *directoryChoice) attachRest(ctx context.Context, expectsVolumes bool) error {
+	rest := slices.DeleteFunc(slices.Clone(d.chosen), d.hasTried)
+	if len(rest) == 0 {
+		return d.failure
 	}
 
 	// A deploy that copies nothing need not have waited for its volumes.
-	left := slices.DeleteFunc(slices.Clone(d.chosen), d.hasTried)
 	err := d.session.Await(ctx, client.Within(client.DefaultTimeout, func() (bool, error) {
 		status, err := d.session.Status()
 		isPending := func(c live.Candidate) bool {
 			v := plan.FindVolume(status, c.Group)
 			return v == nil || v.Owner == ""
 		}
-		return err == nil && (outcome != nil || !slices.ContainsFunc(left, isPending)), err
+		return err == nil && (!expectsVolumes || !slices.ContainsFunc(rest, isPending)), err
 	}))
 	if err == nil || errors.Is(err, client.ErrTimeout) {
-		err = live.AttachAll(ctx, d.session, d.project, left, live.AttachOptions{})
+		err = live.AttachAll(ctx, d.session, d.project, rest, live.AttachOptions{})
 	}
-	if d.failure != nil && err != nil {
-		err = exit.WithLine(d.failure, err.Error())
+
+	if err != nil && d.failure != nil {
+		return exit.WithLine(d.failure, err.Error())
 	}
-	err = cmp.Or(err, d.failure)
+	return cmp.Or(err, d.failure)
+}
+
+// finish attaches the chosen directories, and adds a failure to the outcome of the deployment. It does so even if the services have
+// not become ready, because the next deploy is no longer the first.
+func (d *directoryChoice) finish(ctx context.Context, deployment *deploy.Deployment, outcome error) error {
+	if len(d.chosen) == 0 || len(deployment.Steps) == 0 || ctx.Err() != nil {
+		return outcome
+	}
+
+	err := d.attachRest(ctx, outcome == nil)
 
 	const remedy = "the project is deployed, but not all of its directories are live\n  Remove the cause, and run `colloid volumes attach`."
 	switch {

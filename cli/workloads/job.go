@@ -34,6 +34,7 @@ type jobFlags struct {
 	files                    fileFlags
 	variables, networks      []string
 	build                    buildFlags
+	attach                   attachFlag
 	user, directory          string
 	entrypoint               []string // nil keeps the template's, and an empty one removes it
 	removeOrphans            bool
@@ -68,6 +69,9 @@ entrypoint. In a workload file it replaces args or, if there are none, command. 
 is running, ARGUMENT is required, because a second copy of its program could corrupt the data.
 The dependencies of a Compose service are created or started first. If a deployed dependency differs from the file,
 or is a job that has already run, the command only warns.
+
+On a host, the command asks whether to mount a new volume on its directory, as "colloid up" does. A script must pass
+--attach or --attach=false the first time.
 
 If the job's image is newer than that of a deployed service, as in a migration, the command first takes snapshots of the
 project's volumes. It prints the command that undoes the job, and "colloid rollback --with-data" undoes the job too.
@@ -116,7 +120,6 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 				return exit.Rejected(err.Error())
 			}
 
-			warnOfDataDirectories(a, d)
 			d.basis = basis
 			return flags.run(command.Context(), a, d, func(job *client.Replica) error {
 				return instances.AttachJob(command.Context(), a, job, token, flags.input, flags.terminal, deploy.ExitNotRun)
@@ -130,7 +133,8 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 	flags.files.registerPullPolicy(command)
 	flags.build.register(command)
 	flags.files.registerSelfContained(command)
-	a.RegisterAccept(command, accept.NewVolume, accept.NoSnapshot, accept.StaleDirectory)
+	a.RegisterAccept(command, accept.NewVolume, accept.NoSnapshot)
+	flags.attach.register(a, command)
 	set := command.Flags()
 	set.SetInterspersed(false)
 	set.StringArrayVarP(&flags.variables, "env", "e", nil, "set NAME=VALUE, or pass on the local NAME; may be repeated")
@@ -313,12 +317,22 @@ func warnOfDataDirectories(a *client.App, job draft) {
 // run creates a job, calls attach once a host has accepted it, and then deletes it.
 func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(*client.Replica) error) error {
 	var filler *volumes.Filler
+	directories := &directoryChoice{flag: f.attach, job: &d}
+	if f.project != nil {
+		directories.project = f.project.Project
+	}
+
 	err := a.With(func(s *client.Session) (err error) {
+		if err := f.attach.check(s, f.project != nil && !f.files.selfContained); err != nil {
+			return err
+		}
+
+		directories.session = s
 		f.project.sendEdits(ctx, s)
 		if err := f.startDependencies(ctx, s); err != nil {
 			return err
 		}
-		filler, err = f.createJob(ctx, s, d)
+		filler, err = f.createJob(ctx, s, d, directories)
 		return err
 	})
 	if err != nil {
@@ -330,8 +344,15 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(
 		if space, err := filler.MeasureSpace(ctx, s); err == nil && space.Err() != nil {
 			return exit.Errorf(exit.Failed, "the job was not run, because %w", space.Err())
 		}
-		return filler.FillRemaining(ctx, s)
+		if err := filler.FillRemaining(ctx, s); err != nil {
+			return err
+		}
+
+		defer redirectOutput(a, a.Errors)() // standard output belongs to the job
+		directories.session = s
+		return exit.Wrap("the job was not run", directories.attachRest(ctx, true))
 	})
+	warnOfDataDirectories(a, d)
 	noteStale(a, f.project, filler.Filled, nil)
 	if result == nil {
 		job, result = deploy.AwaitJob(ctx, a, d.Key, f.awaited)
@@ -352,8 +373,8 @@ func (f *jobFlags) run(ctx context.Context, a *client.App, d draft, attach func(
 	return result
 }
 
-// createJob writes a job, and returns the filler of its new volumes.
-func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*volumes.Filler, error) {
+// createJob writes a job once the choice about its directories is made, and returns the filler of its new volumes.
+func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft, directories *directoryChoice) (*volumes.Filler, error) {
 	all := []draft{d}
 	if err := f.files.refuseBesideDocker(ctx, s, f.project, all); err != nil {
 		return nil, err
@@ -390,8 +411,13 @@ func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft) (*
 	}
 
 	defer redirectOutput(s.App, io.Discard)()
-	s.App.HandlesInterrupt.Store(true)
-	c, err := deploy.Commit(ctx, s, goal, deploy.Flags{})
+	c, err := deploy.CommitIf(ctx, s, goal, deploy.Flags{}, func(c *deploy.Change) error {
+		defer s.App.HandlesInterrupt.Store(true) // Ctrl-C may still end the question
+		if f.project == nil || len(c.Fills) == 0 {
+			return nil
+		}
+		return directories.make(ctx, c)
+	})
 	if err != nil {
 		return nil, err
 	}

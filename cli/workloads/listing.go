@@ -5,20 +5,43 @@ import (
 	"errors"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/deploy"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 )
 
-// listFirstDeploy makes docker answer for a project that root has just deployed for the first time, on a host whose docker is
-// linked. Otherwise `docker compose up`, typed from habit, would start the project a second time. It adds a failure to the outcome of
-// the deploy.
-func listFirstDeploy(ctx context.Context, a *client.App, project *placedProject, outcome error) error {
-	if !a.Root || !project.isNewToHost(a) || ctx.Err() != nil || !hostsetup.IsLinked(a) {
-		return outcome
+// firstListing makes docker answer for a project that root deploys for the first time, on a host whose docker is linked. Otherwise
+// `docker compose up`, typed from habit, would start the project a second time.
+type firstListing struct {
+	app     *client.App
+	project *placedProject
+
+	isTried bool
+	failure error
+}
+
+// after returns a [deploy.Deployment.AfterRelease] that runs another, and then lists the project. The operator may interrupt the
+// deployment's later steps, and the next deploy is no longer the first. l may be nil.
+func (l *firstListing) after(ctx context.Context, other func(*deploy.Change) error) func(*deploy.Change) error {
+	if l == nil {
+		return other
 	}
 
-	err := a.With(func(s *client.Session) error {
+	return func(c *deploy.Change) error {
+		defer l.try(ctx)
+		return other(c)
+	}
+}
+
+func (l *firstListing) try(ctx context.Context) {
+	a := l.app
+	if l.isTried || !a.Root || !l.project.isNewToHost(a) || ctx.Err() != nil || !hostsetup.IsLinked(a) {
+		return
+	}
+
+	l.isTried = true
+	l.failure = a.With(func(s *client.Session) error {
 		host, _, err := s.LocalCell()
 		if err != nil || host == "" {
 			return err
@@ -26,18 +49,23 @@ func listFirstDeploy(ctx context.Context, a *client.App, project *placedProject,
 
 		// A deploy that has failed may or may not have written the workloads.
 		registers, err := s.ReadAll()
-		if err != nil || len(keysOfProject(registers.Specs(), project.Name)) == 0 {
+		if err != nil || len(keysOfProject(registers.Specs(), l.project.Name)) == 0 {
 			return err
 		}
-		return hostsetup.EnsureListed(ctx, s, project.Project)
+		return hostsetup.EnsureListed(ctx, s, l.project.Project)
 	})
+}
 
-	switch {
+// finish lists the project if the deploy has ended before it could, and adds a failure to the outcome of the deploy.
+func (l *firstListing) finish(ctx context.Context, outcome error) error {
+	l.try(ctx)
+
+	switch err := l.failure; {
 	case err == nil:
 	case !errors.Is(err, hostsetup.ErrKeyless):
-		a.Talk("note: docker commands for %s still go to Docker: %v", project.Spelling, err)
+		l.app.Talk("note: docker commands for %s still go to Docker: %v", l.project.Spelling, err)
 	case outcome == nil:
-		return exit.WithLine(err, project.Spelling+" is deployed")
+		return exit.WithLine(err, l.project.Spelling+" is deployed")
 	default:
 		return exit.WithLine(outcome, err.Error())
 	}

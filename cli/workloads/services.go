@@ -15,7 +15,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/images"
 	"colloid.net/cli/plan"
-	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/operator"
 )
@@ -169,25 +168,17 @@ func (f *jobFlags) startDependencies(ctx context.Context, s *client.Session) err
 	}
 
 	goal.Orphans = f.project.orphans()
-	d := deploy.Deployment{Sources: sources, AfterRelease: recordCopies(ctx, s)}
+	listing := &firstListing{app: s.App, project: f.project}
+	d := deploy.Deployment{Sources: sources, AfterRelease: listing.after(ctx, recordCopies(ctx, s))}
 	d.Wait.Timeout = fillTimeout
 
-	directories := &directoryChoice{session: s, project: f.project.Project, upCommand: f.project.upCommand(f.missing)}
+	directories := &directoryChoice{session: s, project: f.project.Project, flag: f.attach}
 	directories.watch(ctx, &d)
 
 	err = d.Run(ctx, s, goal)
 	err = directories.finish(ctx, &d, err)
 	noteStale(s.App, f.project, d.Filled, directories.attachable(d.Filled))
-	return err
-}
-
-// upCommand returns the command that deploys some of the project's services.
-func (p *placedProject) upCommand(blocks []workload.Block) string {
-	var services []string
-	for _, block := range blocks {
-		services = append(services, p.ServiceOf(block.Name))
-	}
-	return cmdline.Format("colloid up -d %s", services)
+	return listing.finish(ctx, err)
 }
 
 // warnOfDependencies names the deployed dependencies that Docker Compose would replace, or run again, before a one-off job. They

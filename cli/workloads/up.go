@@ -160,10 +160,11 @@ func (f *upFlags) deploy(ctx context.Context, a *client.App, project *compose.Pr
 
 	noteMissingDirectories(a, placed, all)
 	began := time.Now()
+	f.listing = &firstListing{app: a, project: placed}
 	err = f.apply(ctx, a, f.files, placed, all)
 	resumeEdits()
 	if !f.DryRun {
-		err = listFirstDeploy(ctx, a, placed, err)
+		err = f.listing.finish(ctx, err)
 	}
 
 	isDetached := f.detach || f.noStart || !f.Wait.LikeCompose || f.DryRun || f.Format == client.FormatJSON

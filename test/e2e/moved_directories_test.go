@@ -169,16 +169,29 @@ func TestEveryCommandThatFillsAServicesVolumeMakesTheChoice(t *testing.T) {
 	h.writeFile("wiki.yaml", `services:
   web: {image: "box:1", stop_signal: SIGKILL, command: sleep 100000, volumes: ["./pages:/www"]}
   tool: {image: "box:1", profiles: [tools], depends_on: [web]}
+  report: {image: "box:1", profiles: [tools], volumes: ["./reports:/www", "./pages:/pages"]}
+  dump: {image: "box:1", profiles: [tools], volumes: ["./dumps:/www"]}
 `)
 	h.asRoot(`for name in run waited copied; do install -D ~admin/wiki.yaml /srv/$name/compose.yaml; install -D /etc/hostname /srv/$name/pages/old; done
-		colloid init localhost; docker save box:1 >/root/box.tar; colloid images load /root/box.tar`)
+		colloid init localhost; colloid moved link; docker save box:1 >/root/box.tar; colloid images load /root/box.tar`)
 	const isLive = "colloid exec -T web touch /www/new; test -e pages/new"
 
 	h.step("run creates the service", func() {
-		h.expectAs("root", 2, "cd /srv/run; colloid run --rm tool true", "`colloid up -d web`", "--attach=false")
+		h.expectAs("root", 2, "cd /srv/run; colloid run --rm tool true", "./pages", "--attach=false")
 		h.asRoot(`cd /srv/run; test -z "$(colloid ps -aq)"`)
 		h.shell(`echo y | ssh -tt root@host1 'cd /srv/run; colloid run -T --rm tool true'`, "Attach ./pages?", "./pages is live")
 		h.asRoot("cd /srv/run; " + isLive)
+	})
+
+	h.step("run creates a volume for its job", func() {
+		h.asRoot("cd /srv/run; mkdir dumps; echo old >dumps/old")
+		h.expectAs("root", 2, "cd /srv/run; colloid run --rm dump true", "./dumps", "--attach=false")
+		h.asRoot(`cd /srv/run; test "$(docker compose run --rm dump sh -c 'echo first >/www/new; cat /www/old')" = old`)
+		h.awaitText("cat /srv/run/dumps/new", "first")
+		h.asRoot("cd /srv/run; echo edited >dumps/old; colloid run --rm dump cat /www/old", "edited")
+
+		// Only the run that creates the volume has a choice to make.
+		h.asRoot("cd /srv/run; mkdir reports; colloid run --rm --attach=false report true; colloid run --rm report true")
 	})
 
 	h.step("up is killed while it waits", func() {
@@ -187,6 +200,12 @@ func TestEveryCommandThatFillsAServicesVolumeMakesTheChoice(t *testing.T) {
 		h.awaitText("journalctl -u up", "./pages is live")
 		h.asRoot("systemctl kill -s KILL up")
 		h.awaitText("cd /srv/waited; "+isLive, "")
+
+		// No directory puts this project on the list.
+		h.asRoot(`mkdir /srv/plain; cd /srv/plain; sed 's/, volumes: .*]//' ../waited/compose.yaml >compose.yaml
+			systemd-run --same-dir --unit=plain --setenv=HOME=/root colloid up --wait --timeout 0`)
+		h.awaitText("journalctl -u plain", "docker commands for plain on this host now go to Colloid")
+		h.asRoot("systemctl kill -s KILL plain; colloid moved ls", "plain")
 	})
 
 	// The service then waits for its data, as it does after an interrupted copy.

@@ -47,7 +47,19 @@ var directoryMutants = []mutant{
 	{
 		name:  "directories-repeated-up-makes-no-choice",
 		file:  "cli/volumes/fill.go",
-		edits: []edit{{"if !mayWait {", "if !mayWait || true {"}},
+		edits: []edit{{"return mayWait && ", "return false && mayWait && "}},
+		suite: suite{"test/e2e", "TestEveryCommandThatFills"},
+	},
+	{
+		name:  "directories-job-makes-no-choice",
+		file:  "cli/workloads/job.go",
+		edits: []edit{{"f.project == nil || len(c.Fills) == 0", "true"}},
+		suite: suite{"test/e2e", "TestEveryCommandThatFills"},
+	},
+	{
+		name:  "directories-listed-only-after-the-wait",
+		file:  "cli/workloads/listing.go",
+		edits: []edit{{"defer l.try(ctx)", ""}},
 		suite: suite{"test/e2e", "TestEveryCommandThatFills"},
 	},
 }

@@ -282,7 +282,7 @@ func (m *Move) hasRunInDocker(ctx context.Context, state projectState) bool {
 		return m.app.Ask("Docker has an image of %s, but no container. Has the project run under Docker on this host? [y/N]", name) == client.Yes
 	}
 	if isLikely {
-		m.app.TalkOnce("warning: Docker has no container of %s, so this is no move, and docker commands do not reach the project\n"+
+		m.app.TalkOnce("warning: Docker has no container of %s, so this is no move\n"+
 			"  For a project that has run under Docker, the first deploy needs %s.", name, cmdline.Format("--from-docker=%s", name))
 	}
 	return false
