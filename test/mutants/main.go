@@ -124,7 +124,8 @@ func (m mutant) try(sound map[suite]bool) (test string, err error) {
 		return "", err
 	}
 
-	test, err = m.run("-overlay=" + overlay)
+	// Go would reuse the earlier result if the bug is only in a program that the test builds.
+	test, err = m.run("-overlay="+overlay, "-count=1")
 	if err == nil && test == "" {
 		return "", fmt.Errorf("it survives the tests %s of %s", m.tests, m.directory)
 	}
