@@ -235,6 +235,7 @@ func (c *Controller) review(needed map[[32]byte]bool) {
 		i.isNeeded, i.isNamed = needed[digest]
 		if len(i.holders)+len(i.copying) == 0 && !i.isNeeded {
 			delete(c.images, digest)
+			continue
 		}
 
 		with, without := c.rank(digest)

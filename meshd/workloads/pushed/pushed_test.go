@@ -86,6 +86,22 @@ func TestMissingCopiesRaiseAnAlarm(t *testing.T) {
 	}
 }
 
+func TestALostImageIsForgottenOnceNothingNeedsIt(t *testing.T) {
+	f := newFixture(1, []wire.CellID{2}, 0)
+	f.Publish(schema.ImageKey(2, digest), nil)
+	f.Run(time.Second)
+	if f.Alarms() == "" {
+		t.Fatal("the loss of the last copy raises no alarm")
+	}
+
+	f.controller.config.InUse = func() (map[[32]byte]bool, bool) { return nil, true }
+	f.controller.Sweep()
+	f.Run(time.Second)
+	if alarms := f.Alarms(); alarms != "" || len(f.controller.images) > 0 {
+		t.Errorf("%d images are left, with the alarms %q", len(f.controller.images), alarms)
+	}
+}
+
 func TestUnfinishedCopyShowsItsProgressButDoesNotCount(t *testing.T) {
 	for _, id := range []wire.CellID{2, 3, 4, 5} {
 		f := newFixture(id, []wire.CellID{1}, 0)
