@@ -211,7 +211,8 @@ func Members(ctx context.Context, s *client.Session, status *api.Status, group s
 // IsUnfinished reports whether deployed workloads wait for a volume that still has no data, as after an interrupted deploy.
 func IsUnfinished(ctx context.Context, s *client.Session, status *api.Status, planned *plan.Fill) bool {
 	fill := Fill{Use: planned.Use}
-	mayWait := fill.IsAwaited && fill.IsUsed && !fill.IsRestore && !fill.hasRunIn(status)
+	needsCopy := fill.IsAwaited && fill.IsUsed && !fill.IsRestore
+	mayWait := needsCopy && !fill.hasRunIn(status)
 	return mayWait && IsAbsent(ctx, s, status, planned)
 }
 

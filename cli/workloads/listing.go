@@ -36,7 +36,12 @@ func (l *firstListing) after(ctx context.Context, other func(*deploy.Change) err
 
 func (l *firstListing) try(ctx context.Context) {
 	a := l.app
-	if l.isTried || !a.Root || !l.project.isNewToHost(a) || ctx.Err() != nil || !hostsetup.IsLinked(a) {
+	if l.isTried || ctx.Err() != nil {
+		return
+	}
+
+	needsListing := a.Root && l.project.isNewToHost(a) && hostsetup.IsLinked(a)
+	if !needsListing {
 		return
 	}
 
