@@ -144,10 +144,10 @@ vm: ## run the tests that need other kernels in QEMU; SUITE=install, rpm, arm64,
 	@test/vm/run $(or $(SUITE),kernels) $(ARGS)
 
 .PHONY: fixtures
-fixtures: ## record the compatibility fixtures of a new release, as in RELEASE=0.2.0; needs root
-	@test -n "$(RELEASE)" || { echo "usage: make fixtures RELEASE=0.2.0"; exit 1; }
+fixtures: ## record the compatibility fixtures of a release, as in FORMAT=4; needs root
+	@test -n "$(FORMAT)" || { echo "usage: make fixtures FORMAT=4"; exit 1; }
 	@test "$$(id -u)" = 0 || { echo "make fixtures needs root"; exit 1; }
-	COLLOID_TIER=full COLLOID_RECORD_RELEASE=$(RELEASE) $(GO) test -count=1 -run '^TestCompatibility' \
+	COLLOID_TIER=full COLLOID_RECORD_FORMAT=$(FORMAT) $(GO) test -count=1 -run '^TestCompatibility' \
 		$$(git grep -l '^func TestCompatibility' '*_test.go' | xargs dirname | sort -u | sed 's|^|./|')
 
 # By default, Go shrinks each new input for up to a minute, which can take the whole run.

@@ -1,7 +1,8 @@
 // Package compat tests the current code against fixtures that released versions have written.
 //
-// A fixture lies in testdata/RELEASE of the package that tests it, and never changes. The name of such a test begins
-// with TestCompatibility, so that "make fixtures" finds it. docs/reference/compatibility.md has the rules.
+// A fixture lies in testdata/FORMAT of the package that tests it, and never changes. The directories named 0.1.0 are from
+// format 2. The name of such a test begins with TestCompatibility, so that "make fixtures" finds it.
+// docs/reference/compatibility.md has the rules.
 package compat
 
 import (
@@ -9,29 +10,29 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
+	"strconv"
 	"testing"
+
+	"colloid.net/internal/version"
 )
 
-// recordVariable names the release whose fixtures the tests record before they check them.
-const recordVariable = "COLLOID_RECORD_RELEASE"
-
-var releasePattern = regexp.MustCompile(`^[0-9]+\.[0-9]+\.[0-9]+$`)
+// recordVariable names the format whose fixtures the tests record before they check them.
+const recordVariable = "COLLOID_RECORD_FORMAT"
 
 // UnstableStatusFields are the JSON fields of a status that describe VIPs and the control plane. They can change before 1.0,
 // so no fixture records them, and the JSON reference marks them.
 var UnstableStatusFields = []string{"vips", "bgp", "control", "outbox"}
 
-// Each calls check with the path of every release's fixture that has the given name, in a subtest named after the
-// release. It fails if there is none.
+// Each calls check with the path of every release's fixture that has the given name, in a subtest named after its
+// directory. It fails if there is none.
 //
-// If COLLOID_RECORD_RELEASE names a release, Each first calls record to create that release's file or directory. It
+// If COLLOID_RECORD_FORMAT is set, Each first calls record to create that format's file or directory. It
 // fails if the fixture exists.
 func Each(t *testing.T, name string, record, check func(t *testing.T, path string)) {
 	t.Helper()
-	if release := os.Getenv(recordVariable); release != "" {
-		recordOnce(t, release, name, record)
+	if format := os.Getenv(recordVariable); format != "" {
+		recordOnce(t, format, name, record)
 	}
 
 	paths, _ := filepath.Glob(filepath.Join("testdata", "[0-9]*", name)) // the pattern is valid
@@ -44,13 +45,13 @@ func Each(t *testing.T, name string, record, check func(t *testing.T, path strin
 	}
 }
 
-func recordOnce(t *testing.T, release, name string, record func(*testing.T, string)) {
+func recordOnce(t *testing.T, format, name string, record func(*testing.T, string)) {
 	t.Helper()
-	if !releasePattern.MatchString(release) {
-		t.Fatalf("%s is %q, want a version such as 0.2.0", recordVariable, release)
+	if format != strconv.Itoa(version.Format) {
+		t.Fatalf("%s is %q, but this commit writes format %d", recordVariable, format, version.Format)
 	}
 
-	path := filepath.Join("testdata", release, name)
+	path := filepath.Join("testdata", format, name)
 	if _, err := os.Lstat(path); err == nil {
 		t.Fatalf("%s exists, and the fixtures of a release never change", path)
 	}
