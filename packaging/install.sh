@@ -14,7 +14,7 @@ release_url=''
 release_version=''
 # `colloid cells upgrade` reads the release's format here.
 # shellcheck disable=SC2034
-release_format=3
+release_format=4
 
 fail() {
 	echo "install.sh: $*" >&2

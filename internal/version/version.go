@@ -12,7 +12,7 @@ var Stamped string
 
 // Format is the number of this version's format. It follows the last one in test/compat/released.txt, and packaging/install.sh
 // and packaging/scripts/preinstall repeat it.
-const Format = 3
+const Format = 4
 
 // String returns the stamped version, else "devel" with the revision the toolchain recorded.
 func String() string {

@@ -2,7 +2,7 @@ package workload
 
 import "slices"
 
-// releasedRecords lists the critical record types that each released format has added. The lists never change.
+// releasedRecords lists, for each released format, the new record types that a host must know. The lists never change.
 var releasedRecords = [][]byte{
 	1: {
 		0x81, 0x82, 0x83, 0x84, 0x85, 0x86, 0x87, 0x88, 0x90, 0x91, 0x92, 0x93, 0x94, 0x95, 0x96, 0x97, 0x98, 0x99,
@@ -12,6 +12,7 @@ var releasedRecords = [][]byte{
 		0xf7, 0xf8, 0xf9, 0xfa, 0xfb,
 	},
 	2: {0xe4},
+	3: {tlvEdit, 0x89, 0x8c, 0x8d, 0xb1, 0xb2, 0xb3},
 }
 
 // ReadableBy reports whether the release of a format knows all critical records in an encoded spec, or in its launch settings.
