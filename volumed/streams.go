@@ -13,7 +13,6 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/ratelog"
-	"colloid.net/internal/version"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/filesnapshot"
 	"colloid.net/volumed/holder"
@@ -137,9 +136,6 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 // execute answers a request that has been admitted.
 func (d *Daemon) execute(conn *volumepb.Conn, q *volumepb.Request, hold func(release func())) (*volumepb.Reply, error) {
 	switch q.Operation {
-	case volumepb.Operation_OPERATION_FILL:
-		return nil, fmt.Errorf("this host has Colloid %s, and your CLI is too old to copy a directory to it\n"+
-			"  Install that version of the CLI. `colloid version` shows yours.", version.String())
 	case volumepb.Operation_OPERATION_CANCEL:
 		d.transfers.cancel(q.Group)
 		return nil, nil

@@ -23,7 +23,7 @@ func (p *planner) chooseDirect(st *Step) {
 		st.Spec.Direct = st.Spec.Direct && !p.view.hasRoutes
 	default:
 		seesAllRoutes := p.view.Operator.Role != trust.RoleDeploy
-		st.Spec.Direct = seesAllRoutes && !p.view.hasRoutes && !p.view.isUpgrading()
+		st.Spec.Direct = seesAllRoutes && !p.view.hasRoutes
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 
 	"colloid.net/cli/accept"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 )
 
 const (
@@ -22,9 +21,6 @@ func viewWithDirectProxy(t *testing.T) *View {
 }
 
 func TestOnlyANewProxyWithoutRoutesIsDirect(t *testing.T) {
-	upgrading := viewOf(t)
-	upgrading.Status.Cells = []api.CellInfo{{Version: "1"}, {Version: "2"}}
-
 	for name, test := range map[string]struct {
 		view *View
 		file string
@@ -38,7 +34,6 @@ func TestOnlyANewProxyWithoutRoutesIsDirect(t *testing.T) {
 		"beside a new route":      {viewOf(t), plainProxy + routedSite, false},
 		"with proxy_protocol":     {viewWithDirectProxy(t), "spread proxy { project gate; port 80:80; proxy_protocol true }", false},
 		"on another port":         {viewOf(t), "spread proxy { port 8080:80 }", false},
-		"during an upgrade":       {upgrading, plainProxy, false},
 	} {
 		p := Make(test.view, goalOf(t, test.file))
 		if got := FindStep(p.Steps, "proxy").Spec.Direct; got != test.want || len(p.At(LevelRefuse)) > 0 {

@@ -4,7 +4,6 @@ import "colloid.net/internal/workload"
 
 // settleEdition marks a new Compose service with the current edition. A service of an earlier one keeps its container, if the only
 // changes are lines that were ignored when it was deployed: nothing tells whether its file has had them all along.
-// During an upgrade those lines stay ignored even in a new container, because an older host could not run the service otherwise.
 func (p *planner) settleEdition(st *Step) {
 	old := p.replaced(st).latest()
 	switch {
@@ -24,13 +23,7 @@ func (p *planner) settleEdition(st *Step) {
 	kept.DiscardsOutput = kept.DiscardsOutput && old.DiscardsOutput
 
 	keepsContainer := kept.LayerDigest() == old.LayerDigest()
-	switch {
-	case kept.Digest() == st.Spec.Digest():
-	case p.view.isUpgrading():
-		st.Spec = &kept
-		p.note(CodeDefinition, st, nil, st.Name()+" is from an earlier version of Colloid, which ignored a limit of restarts and the log driver none\n"+
-			"  To apply them, finish the upgrade with `colloid cells upgrade`, and then run `colloid up -d --force-recreate SERVICE`.")
-	case keepsContainer:
+	if keepsContainer && kept.Digest() != st.Spec.Digest() {
 		st.Spec = &kept
 		p.note(CodeDefinition, st, nil, st.Name()+" keeps its container from an earlier version of Colloid, which ignored a limit of restarts "+
 			"and the log driver none\n  They take effect with the next change of the service, or with `colloid up -d --force-recreate SERVICE`.")

@@ -66,7 +66,6 @@ var guards = []guard{
 	{code: CodeGroupPort, level: LevelRefuse, concerns: isRedefined, check: checkGroupPorts},
 	{code: CodePortTaken, level: LevelRefuse, concerns: addsPort, check: checkPorts},
 	{code: CodeMixedVersions, level: LevelRefuse, concerns: isRedefined, check: checkHostsCanRead, sparesRestores: true},
-	{code: CodeMixedVersions, level: LevelRefuse, concerns: isWritten, check: checkHostsAcceptProxy},
 
 	// A restore lists the routes that it opens, and asks.
 	{code: CodeGuardLost, level: LevelRefuse, concerns: isRedefined, check: checkReturningRoutes, accept: accept.OpenPorts, sparesRestores: true},

@@ -38,32 +38,6 @@ func checkHostsCanRead(j *judge, st *Step) []string {
 		return nil
 	}
 
-	return fault("%s has %s, but the hosts run different versions of Colloid (%s), and an older one may be unable to run it\n"+
-		"  Finish the upgrade with `colloid cells upgrade`.", st.Name(), newSetting(st.Spec), strings.Join(j.view.versions(), ", "))
-}
-
-// newSetting names one reason why a spec needs the current format.
-func newSetting(spec *workload.Spec) string {
-	anonymous := slices.IndexFunc(spec.Volumes, func(v workload.Volume) bool { return v.Anonymous != workload.NotAnonymous })
-	switch {
-	case anonymous >= 0:
-		return "an anonymous volume at " + spec.Volumes[anonymous].MountPath
-	case spec.ChoosesFamilies():
-		return "a port on 0.0.0.0 or [::]"
-	case spec.RestartLimit > 0:
-		return "a limit of restarts"
-	case spec.DiscardsOutput:
-		return "the log driver none"
-	}
-	return "a setting that is new in this version"
-}
-
-// checkHostsAcceptProxy refuses a deploy key's proxy during an upgrade. An older host takes a proxy only from an admin.
-func checkHostsAcceptProxy(j *judge, st *Step) []string {
-	if !j.view.isUpgrading() || !j.view.Operator.Proxy || !st.Spec.IsProxy() {
-		return nil
-	}
-
-	return fault("%s is a proxy, but the hosts run different versions of Colloid (%s), and an older one accepts it only from an admin\n"+
+	return fault("%s has a setting that is new in this version of Colloid, but the hosts run different versions (%s)\n"+
 		"  Finish the upgrade with `colloid cells upgrade`.", st.Name(), strings.Join(j.view.versions(), ", "))
 }

@@ -1,6 +1,7 @@
 package provision
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -94,11 +95,21 @@ func checkSpecs(format int, session *client.Session) error {
 		"  Delete them with `colloid delete`, which keeps their volumes, and deploy them again with that version.", strings.Join(names, ", "))
 }
 
-// checkRelease refuses a release that cannot guard or read what the host has. The packages of formats 1 and 2 do not check that.
+// checkRelease refuses a release that cannot work with the other hosts, or cannot guard or read what the host has. The packages of
+// formats 1 and 2 do not check the latter.
 func (u *upgrade) checkRelease(ctx context.Context, h *plannedHost, installed string, session *client.Session) error {
 	format, err := h.formatOf(ctx, h.release, installed)
-	if err != nil || format >= version.Format {
+	if err != nil {
 		return err
+	}
+
+	if u.leavesVersionsMixed(h) {
+		if err := h.checkStep(ctx, format); err != nil {
+			return err
+		}
+	}
+	if format >= version.Format {
+		return nil
 	}
 
 	features, err := h.run(ctx, nil, featuresScript())
@@ -106,6 +117,46 @@ func (u *upgrade) checkRelease(ctx context.Context, h *plannedHost, installed st
 		return err
 	}
 	return u.checkEarlierFormat(h.release, installed, checkFormat(format, features, session))
+}
+
+// leavesVersionsMixed reports whether some other host will run another version once this host has its release.
+func (u *upgrade) leavesVersionsMixed(h *plannedHost) bool {
+	if h.status == nil {
+		return u.hasSeveralHosts
+	}
+
+	return slices.ContainsFunc(members(h.status), func(cell api.CellInfo) bool {
+		return cell.ID != h.status.Cell.ID && cell.Version != h.release.version
+	})
+}
+
+// installedFormatScript prints the format of the installed package. Packages state it from the third format on, and the second
+// has added `colloid moved`.
+const installedFormatScript = `{ dpkg-query --control-show colloid preinst || rpm -q --scripts colloid; } 2>/dev/null | grep -x 'release_format=.*' ||
+	if colloid moved ls --help >/dev/null 2>&1; then echo release_format=2; else echo release_format=1; fi`
+
+// checkStep refuses a release that is more than one format away from the installed package, because only hosts of neighbouring
+// formats can work in one cluster.
+func (h *plannedHost) checkStep(ctx context.Context, format int) error {
+	text, err := h.run(ctx, nil, installedFormatScript)
+	if err != nil {
+		return err
+	}
+
+	installed, isStated := statedFormat(text)
+	if !isStated {
+		return errors.New("the installed package does not show its format\n  Install that package again.")
+	}
+	if h.release.source.isFile() {
+		format = version.Format // a single package states none, and usually comes with this CLI
+	}
+
+	next := installed + cmp.Compare(format, installed)
+	if next == format {
+		return nil
+	}
+	return fmt.Errorf("it has format %d, and version %s has format %d, so the hosts could not work together meanwhile\n"+
+		"  First bring all hosts to format %d. The changelog names the commit of each format.", installed, h.release.version, format, next)
 }
 
 // checkEarlierFormat decides about a release that may have an earlier format than this CLI. obstacle is the result of checkFormat.
@@ -125,6 +176,17 @@ func (u *upgrade) checkEarlierFormat(r *release, installed string, obstacle erro
 
 var formatPattern = regexp.MustCompile(`(?m)^release_format=([0-9]{1,4})$`)
 
+// statedFormat returns the format that a package's script sets.
+func statedFormat(script string) (format int, isStated bool) {
+	match := formatPattern.FindStringSubmatch(script)
+	if match == nil {
+		return 0, false
+	}
+
+	format, _ = strconv.Atoi(match[1]) // the pattern admits only a small number
+	return format, true
+}
+
 // formatOf returns the format of a release, which its installer states.
 func (m *machine) formatOf(ctx context.Context, r *release, installed string) (int, error) {
 	if r.source.isFile() { // it has no installer, so only its version can vouch for it
@@ -139,8 +201,8 @@ func (m *machine) formatOf(ctx context.Context, r *release, installed string) (i
 		return 0, fmt.Errorf("read the installer in %s: %w", r.source, err)
 	}
 
-	if match := formatPattern.FindStringSubmatch(installer); match != nil {
-		return strconv.Atoi(match[1])
+	if format, isStated := statedFormat(installer); isStated {
+		return format, nil
 	}
 
 	// The first two formats state none. Only the second has this comment.

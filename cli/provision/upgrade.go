@@ -20,13 +20,15 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// upgrade holds the flags of `colloid cells upgrade`.
+// upgrade holds the flags and the state of `colloid cells upgrade`.
 type upgrade struct {
 	consent
 	packageFlags
 	timeout     time.Duration
 	force       bool
 	allowsOlder bool
+
+	hasSeveralHosts bool // by the context, for a host whose daemon cannot be asked
 }
 
 // UpgradeCommand returns `colloid cells upgrade`.
@@ -72,6 +74,7 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 	}
 
 	warnOfUnlisted(a, target)
+	u.hasSeveralHosts = len(target.Cells) > 1
 	var hosts []*plannedHost
 	for _, m := range machines {
 		h := &plannedHost{machine: m}

@@ -96,7 +96,7 @@ const (
 	Operation_OPERATION_SCRUB    Operation = 10
 	Operation_OPERATION_DISCARD  Operation = 11 // deletes a branch
 	Operation_OPERATION_LIST     Operation = 43 // returns the volumes that exist in the group
-	Operation_OPERATION_FILL     Operation = 44 // is refused; earlier versions sent it in place of PASS
+	Operation_OPERATION_FILL     Operation = 44 // no longer used
 	Operation_OPERATION_UNFILL   Operation = 45 // deletes one volume of the group, so that PASS can add it again
 	// Makes one pass of a first copy; see package passes. The changes follow as for IMPORT. The last pass adds the volume.
 	Operation_OPERATION_PASS       Operation = 46

@@ -85,17 +85,6 @@ func (e *edits) obstacle(view *workloadView) string {
 	case isUpdating:
 		return "it is being updated"
 	}
-
-	return e.versionObstacle()
-}
-
-// versionObstacle names a host that knows no edits, or returns "". One that is down counts, because it may return.
-func (e *edits) versionObstacle() string {
-	for m := range e.host.Members() {
-		if m.State != 0 && m.State != schema.Gone && m.Contact.Flags&schema.FlagEdits == 0 {
-			return fmt.Sprintf("%s runs an older version of Colloid", m.ID)
-		}
-	}
 	return ""
 }
 

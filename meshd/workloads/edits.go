@@ -3,7 +3,6 @@ package workloads
 import (
 	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -49,7 +48,7 @@ func (v *workloadView) takesFiles(l *localInstance) bool {
 // hasEditFor reports whether runnerd should get an edit for an instance now. Until it can, the instance keeps its own files, also
 // for its restarts.
 func (sv *supervisor) hasEditFor(view *workloadView, l *localInstance) bool {
-	if !view.takesFiles(l) || sv.runner.hello.RefusesEdits || !view.signed.Permits(view.key, view.raw) {
+	if !view.takesFiles(l) || !view.signed.Permits(view.key, view.raw) {
 		return false
 	}
 	if !sv.secrets.available(view.key, view.spec) {
@@ -133,7 +132,7 @@ func (h *history) expireSuperseded(view *workloadView) {
 	}
 }
 
-// validateEdit rejects a new edit that a host or a running container could not follow.
+// validateEdit rejects a new edit that a running container could not follow.
 func (o *Orchestrator) validateEdit(key string, spec *workload.Spec) error {
 	if spec.Edit == (workload.Edit{}) {
 		return nil
@@ -142,9 +141,6 @@ func (o *Orchestrator) validateEdit(key string, spec *workload.Spec) error {
 	isStored := func(old *workload.Spec) bool { return old.Edit == spec.Edit }
 	if view := o.views.workloads[key]; view != nil && slices.ContainsFunc(view.values(), isStored) {
 		return nil
-	}
-	if obstacle := o.edits.versionObstacle(); obstacle != "" {
-		return errors.New("it cannot take an edit, because " + obstacle + "\n  Upgrade all hosts with `colloid cells upgrade`.")
 	}
 
 	// A client validates a write before it stores the files. runnerd repeats the check.

@@ -191,5 +191,4 @@ type HelperHello struct {
 	Capacity     schema.CellCapacity
 	Degradations []string
 	Alarms       []api.Alarm // shown in status
-	RefusesEdits bool        // it is of an earlier version
 }

@@ -67,9 +67,7 @@ func (r *runnerState) advertise(a *controller.Advertisement) {
 		a.Flags |= m.Contact.Flags & runnerFlagsMask
 	}
 
-	if !r.hello.RefusesEdits {
-		a.Flags |= schema.FlagEdits
-	}
+	a.Flags |= schema.FlagEdits
 	if r.marked {
 		a.Flags |= schema.FlagUnsupervised
 	}

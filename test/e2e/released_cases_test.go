@@ -90,10 +90,10 @@ func TestVersionsRefuseWhatTheyCannotDo(t *testing.T) {
 	})
 }
 
-// The first copy of a directory is an exchange that has changed with each release.
+// The first copy of a directory is an exchange that has changed with the second and the third format.
 func TestCLIAndHostOfOtherVersionsFailAtOnce(t *testing.T) {
 	testenv.Full(t)
-	for _, release := range compat.Released() {
+	for _, release := range compat.Released()[:formatWithSets-1] {
 		t.Run(release.String(), func(t *testing.T) {
 			old := needRelease(t, release)
 			t.Parallel()
@@ -106,7 +106,7 @@ func TestCLIAndHostOfOtherVersionsFailAtOnce(t *testing.T) {
 			u.refuses("cd /srv/notes; /opt/new/colloid up -d --attach=false",
 				"is version 0.0.2", "runs "+cluster.VersionOfCommit(release.Commit))
 			u.asRoot(upgradeCommand + " --force")
-			u.refuses("cd /srv/notes; /opt/old/colloid up -d", "has Colloid 0.0.2", "colloid version")
+			u.refuses("cd /srv/notes; /opt/old/colloid up -d")
 
 			u.in("notes", "colloid up --wait --attach=false")
 			u.awaitWords("notes", "colloid exec -T web cat /www/a", "note")

@@ -135,6 +135,19 @@ const keptShop = `services:
     restart: always
     ports: ["8082:80"]
     volumes: ["./data:/www", "orders:/orders"]
+    networks: {default: {aliases: [shop]}}
     deploy: {update_config: {monitor: 1s}}
 volumes: {orders: {}}
+`
+
+// keptGate shares the shop's network, so that both move as a set. Its pages are a copy, which takes edits.
+const keptGate = `services:
+  front:
+    image: PRIVATE/shop:latest
+    stop_signal: SIGKILL
+    restart: always
+    ports: ["8083:80"]
+    volumes: ["./pages:/www:ro"]
+    deploy: {update_config: {monitor: 1s}}
+networks: {default: {name: shop_default, external: true}}
 `

@@ -12,8 +12,12 @@ import (
 	"colloid.net/test/compat"
 )
 
-// formatWithMove is the first format whose release can move a project from Docker.
-const formatWithMove = 2
+const (
+	// formatWithMove is the first format whose release can move a project from Docker.
+	formatWithMove = 2
+	// formatWithSets is the first whose release moves several projects together, gives the link a key, and sends edits.
+	formatWithSets = 3
+)
 
 func TestUpgradeFromTheNewestRelease(t *testing.T) {
 	testenv.Gate(t)
@@ -62,6 +66,15 @@ func testUpgrade(t *testing.T, release compat.Release) {
 }
 
 func (u *upgraded) hasShop() bool { return u.release.Format >= formatWithMove }
+func (u *upgraded) hasGate() bool { return u.release.Format >= formatWithSets }
+
+// copyOnly returns the flag with which the release copies a directory without attaching it.
+func (u *upgraded) copyOnly() string {
+	if u.release.Format < formatWithSets {
+		return ""
+	}
+	return " --attach=false"
+}
 
 // services returns those of keptServices that the release can deploy.
 func (u *upgraded) services() (services []keptService) {
@@ -111,8 +124,22 @@ func (u *upgraded) checkAll(isRestored bool) {
 	if u.hasShop() && !isRestored {
 		add("live", "echo $$ >/srv/shop/data/now; curl -sSm 5 127.0.0.1:8082/now | grep -cx $$", "1")
 	}
+	if u.hasGate() {
+		add("gate", "curl -sSm 5 127.0.0.1:8083/certificate; colloid -p gate exec -T front wget -qO- shop/price", "renewed price")
+	}
 
 	u.awaitWords("site", strings.Join(checks, "\n"), strings.Join(wants, " "))
+	if u.hasGate() && !isRestored {
+		u.editWithTheLinksKey()
+	}
+}
+
+// editWithTheLinksKey sends an edit as root's cron job does on a host that has no admin's key.
+func (u *upgraded) editWithTheLinksKey() {
+	u.t.Helper()
+	u.asRoot("mv /root/.config/colloid /root/colloid-config; date +%s.%N >/srv/gate/pages/news")
+	u.awaitWords("gate", "docker compose exec -T front cat /www/news | cmp - pages/news && echo arrived", "arrived")
+	u.asRoot("rm -rf /root/.config/colloid; mv /root/colloid-config /root/.config/colloid")
 }
 
 // together runs a script in each of some projects' directories at once, and fails if any fails.
@@ -160,22 +187,39 @@ func (u *upgraded) deployAll() {
 	u.prepareSite()
 	u.writeProject("blog", keptBlog)
 	u.together(map[string]string{
-		"site": "echo TAG=1 >.env; colloid up --wait --import-from host1",
+		"site": "echo TAG=1 >.env; colloid up --wait --import-from host1" + u.copyOnly(),
 		"blog": "colloid up --wait; colloid exec -T web sh -c 'echo post >/www/post; sync'",
 	})
 	u.eachService(func(s keptService) string { return s.fill })
 
 	next := map[string]string{"site": "echo TAG=2 >.env; colloid up --wait; colloid exec -T data touch /named/after-release-1"}
 	if u.hasShop() {
-		u.logInDocker()
-		u.writeProject("shop", keptShop)
-		next["shop"] = `mkdir data; echo price >data/price; docker compose up -d; docker compose exec -T web sh -c 'echo order >/orders/a'
-			colloid up --from-docker=shop --link-docker`
+		next["shop"] = u.prepareMove()
 	}
 	u.together(next)
 
+	if u.hasGate() {
+		u.in("gate", "echo renewed >pages/certificate")
+		u.awaitWords("gate", "docker compose exec -T front cat /www/certificate", "renewed")
+	}
+
 	u.asRoot("colloid backups now")
 	u.shell("ssh root@host1 tar -C /var/backups -cf - colloid >backup.tar")
+}
+
+// prepareMove returns the script that starts the shop under Docker, and moves it. If the release can, it moves the gate too.
+func (u *upgraded) prepareMove() string {
+	const start = `mkdir data; echo price >data/price; docker compose up -d; docker compose exec -T web sh -c 'echo order >/orders/a'
+		`
+	u.logInDocker()
+	u.writeProject("shop", keptShop)
+	if !u.hasGate() {
+		return start + "colloid up --from-docker=shop --link-docker"
+	}
+
+	u.writeProject("gate", keptGate)
+	return start + `(cd ../gate; mkdir pages; echo first | tee pages/certificate pages/news; docker compose up -d)
+		colloid up --from-docker=shop,gate --accept no-updates`
 }
 
 // upgrade also checks that today's CLI finds nothing to change in what the release has deployed.
@@ -202,6 +246,10 @@ func (u *upgraded) runCron() {
 		lines["shop"] = cronLine("shop", "docker compose")
 	}
 	u.together(lines)
+
+	if u.hasGate() {
+		u.asRoot(cronLine("gate", "docker compose"))
+	}
 }
 
 // runCronWithObstacles ignores the exit status, because a refused update must only leave the site up.
@@ -232,6 +280,9 @@ func (u *upgraded) restartAll() {
 	restarts := map[string]string{"site": "colloid restart", "blog": "colloid restart"}
 	if u.hasShop() {
 		restarts["shop"] = "docker compose restart"
+	}
+	if u.hasGate() {
+		restarts["gate"] = "docker compose restart"
 	}
 
 	u.together(restarts)
@@ -271,7 +322,7 @@ func TestMixedPairOfHosts(t *testing.T) {
 	second := u.allowSecondHost()
 	u.asRoot("colloid cells add --packages /opt/old " + second)
 	u.writeProject("pair", mixedProject)
-	u.in("pair", "mkdir data; echo first >data/log; echo file >app.db; echo conf >conf; echo TAG=1 >.env; colloid up --wait")
+	u.in("pair", "mkdir data; echo first >data/log; echo file >app.db; echo conf >conf; echo TAG=1 >.env; colloid up --wait"+u.copyOnly())
 
 	log := "first"
 	moveTo := func(to, from, tag string) {
@@ -295,6 +346,20 @@ func TestMixedPairOfHosts(t *testing.T) {
 
 	u.withoutRestart(func() { u.asRoot(upgradeCommand, "0.0.2, unchanged") })
 	moveTo("host2", "host1", "2")
+}
+
+func TestSeveralHostsSkipNoFormat(t *testing.T) {
+	testenv.Full(t)
+	release := compat.Released()[compat.Newest().Format-2]
+	old := needRelease(t, release)
+	t.Parallel()
+	u := startWithRelease(t, release, old, cluster.HostsOptions{Hosts: 2})
+
+	second := u.allowSecondHost()
+	u.asRoot("colloid cells add --packages /opt/old " + second)
+	remedy := fmt.Sprint("First bring all hosts to format ", compat.Newest().Format)
+	u.refuses(upgradeCommand+" --force", remedy, "no host was changed")
+	u.refuses(upgradeCommand+" --ssh "+second, remedy, "no host was changed")
 }
 
 const mixedProject = `x-colloid: {replicate: [./app.db]}

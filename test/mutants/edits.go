@@ -51,12 +51,6 @@ var editMutants = []mutant{
 		edits: []edit{{"edited.CheckEdit(release); err != nil", "edited.CheckEdit(release); false"}},
 		suite: suite{"test/sim", "TestEditOfVariablesIsRefused"},
 	},
-	{
-		name:  "edit-is-stored-beside-an-old-host",
-		file:  "meshd/workloads/edits.go",
-		edits: []edit{{`versionObstacle(); obstacle != ""`, `versionObstacle(); false`}},
-		suite: suite{"test/sim", "TestEditsWaitForTheUpgradeOfAllHosts"},
-	},
 
 	// Files or a revision are lost while they are needed.
 	{

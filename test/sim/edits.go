@@ -174,14 +174,14 @@ func prevailing(r crdt.Register) (value []byte, dots uint64, isSingle bool) {
 
 // editConduct says how a host's runnerd treats edits.
 type editConduct struct {
-	RefusesEdits bool   // it is of an earlier version
+	IgnoresEdits bool   // it drops them, and does not tell meshd
 	EditError    string // if set, running containers fail to take their files
 }
 
 // edit gives an instance the files of a start command, if those differ from its own.
 func (h *host) edit(i *instance, action runstate.Action) {
 	spec := decoded(action.Spec)
-	if spec.EnvironmentDigest == i.runs.EnvironmentDigest || h.RefusesEdits {
+	if spec.EnvironmentDigest == i.runs.EnvironmentDigest || h.IgnoresEdits {
 		return
 	}
 

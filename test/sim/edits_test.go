@@ -244,24 +244,10 @@ func TestEditOfVariablesIsRefused(t *testing.T) {
 	}
 }
 
-func TestEditsWaitForTheUpgradeOfAllHosts(t *testing.T) {
+func TestContainerOfAnEarlierVersionNeedsARestartForEdits(t *testing.T) {
 	t.Parallel()
 	w := newEditWorld(t)
-	old := w.containers()[0]
-	old.takesNoEdits, old.node.host.RefusesEdits = true, true
-	old.node.host.greet()
-	w.run(5 * time.Second)
-	w.expectObstacle(0, "older version")
-
-	w.Node(0).replace(editedKey, w.spec(0).Edited([32]byte{1}, true), api.ExpectAny)
-	w.run(time.Second)
-	if w.spec(0).HasEdit() {
-		t.Fatal("a cell has stored an edit")
-	}
-
-	old.node.host.RefusesEdits = false
-	old.node.host.greet()
-	w.run(5 * time.Second)
+	w.containers()[0].takesNoEdits = true
 	w.edit(0, "edited")
 	w.run(20 * time.Minute)
 	for _, n := range w.nodes {
@@ -303,7 +289,7 @@ func TestFilesOfAContainerAreKept(t *testing.T) {
 	w.edit(0, "first")
 	w.run(time.Second)
 
-	w.containers()[0].node.host.RefusesEdits = true // meshd does not learn that
+	w.containers()[0].node.host.IgnoresEdits = true
 	w.edit(0, "second")
 	w.run(30 * time.Minute)
 }

@@ -127,7 +127,6 @@ func (h *host) greet() {
 
 func (h *host) hello() workloads.HelperHello {
 	hello := workloads.HelperHello{Software: "sim", Flags: h.Flags | h.portFlags(), Capacity: h.node.machine.capacity()}
-	hello.RefusesEdits = h.RefusesEdits
 	if h.node.hasFullDisk {
 		hello.Flags |= schema.FlagDiskFull
 		hello.Alarms = []api.Alarm{api.AlarmDiskFull.Critical("runnerd: the disk is nearly out of space", "Free some space.")}

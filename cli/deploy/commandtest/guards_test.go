@@ -183,11 +183,6 @@ func scenarios() []scenario {
 			before: publisher + db(""), after: db(port), through: allUpdates,
 		},
 		{
-			code: plan.CodeMixedVersions, level: refuse, says: "different versions",
-			before: db(""), after: db("port 0.0.0.0:8080:80"), through: []string{apply, dryRun, fromFile, rollback},
-			prepare: adjust(addOlderHost),
-		},
-		{
 			code: plan.CodeOtherProject, level: refuse, says: "exists outside this project",
 			before: "spread shop-db { image " + registry + "/a:1 }", after: service("db", ""), through: []string{apply, fromFile, rollback},
 		},
@@ -263,6 +258,9 @@ func scenarios() []scenario {
 func TestEveryGuardHoldsInEveryCommand(t *testing.T) {
 	testenv.Full(t)
 	for _, code := range plan.Guards() {
+		if code == plan.CodeMixedVersions {
+			continue // no setting is new in this format yet
+		}
 		if !slices.ContainsFunc(scenarios(), func(s scenario) bool { return s.code == code }) {
 			t.Errorf("the guard %s has no scenario", code)
 		}

@@ -35,7 +35,7 @@ const (
 	FlagDiskFull = 1 << 14
 	// FlagLowMTU marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
 	FlagLowMTU = 1 << 15
-	// FlagEdits marks a cell whose daemons know edits. An older one would replace the instances of an edited workload.
+	// FlagEdits is always set. A cell of format 3 takes no edit while any member lacks it.
 	FlagEdits = 1 << 16
 	// FlagRestarting marks a cell that has announced the restart of a daemon.
 	FlagRestarting = 1 << 23

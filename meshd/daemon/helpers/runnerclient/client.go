@@ -260,7 +260,7 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 
 	return workloads.HelperHello{
 		Software: hello.Software, Flags: flags, Degradations: hello.Degradations, Alarms: alarms,
-		Capacity: capacityOf(hello), RefusesEdits: !hello.TakesEdits,
+		Capacity: capacityOf(hello),
 	}
 }
 
