@@ -121,9 +121,9 @@ var otherCommands = strings.Split("backups ls,backups now,backups verify,cells a
 	"network ingress renew,network vips,ps,relay,releases status,service,status,top,trust operator keygen,trust operator show,"+
 	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,"+
 	"cluster witness rm,cluster witness set,cluster witness test,"+
-	"moved add,moved drop,moved journal,moved keygen,moved link,moved ls,moved rm,moved unlink,moved update,"+
-	"edits forget,edits read,edits record,edits send,edits tick,"+ // they use only the local cell; see TestSenderSignsNothingThatTheDaemonHasMadeUp
-	"volumes attach,volumes change-directory,volumes detach,volumes fill,volumes history,volumes ls,volumes promote,"+
+	"moved link,moved ls,moved rm,moved unlink,moved update,"+
+	"as-root,edits tick,"+ // they use only the local cell; see TestSenderSignsNothingThatTheDaemonHasMadeUp
+	"volumes attach,volumes detach,volumes fill,volumes history,volumes ls,volumes promote,"+
 	"build,config,ls,stats,volumes scrub,volumes snapshot,wasm invoke", ",")
 
 func TestEveryCommandIsClassifiedBySigning(t *testing.T) {

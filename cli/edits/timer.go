@@ -1,6 +1,7 @@
 package edits
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -19,7 +20,7 @@ const (
 )
 
 // Tick is one run of the timer, which must be root's.
-func Tick(a *client.App, now time.Time) error {
+func Tick(ctx context.Context, a *client.App, now time.Time) error {
 	h := hostOf(a)
 	names, err := h.names()
 	if len(names) == 0 {
@@ -29,7 +30,7 @@ func Tick(a *client.App, now time.Time) error {
 	return h.with(func(s *client.Session) error {
 		var failures []error
 		for _, name := range names {
-			if err := h.visit(s, name, func(w *sender) error { return w.tick(now) }); err != nil {
+			if err := h.visit(ctx, s, name, func(w *sender) error { return w.tick(now) }); err != nil {
 				failures = append(failures, exit.Wrap(name, err))
 			}
 		}

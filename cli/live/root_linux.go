@@ -18,7 +18,7 @@ import (
 	"colloid.net/internal/livedir"
 )
 
-// lockPath orders the commands that change the list. Only root can open it, so no other user can hold them up.
+// lockPath orders the commands that change the list.
 const lockPath = "/run/colloid-directories.lock"
 
 // host is root's view of this machine during one request.
@@ -32,11 +32,11 @@ type host struct {
 
 // perform carries out a request as root.
 func (r request) perform(ctx context.Context, a *client.App) (done response, err error) {
-	lock, err := awaitLock(ctx, lockPath)
+	unlock, err := asroot.Lock(ctx, lockPath, asroot.Exclusive)
 	if err != nil {
 		return done, err
 	}
-	defer lock.Close()
+	defer unlock()
 
 	h := &host{request: r, ctx: ctx, app: a}
 	h.list, err = Read(a)
@@ -59,35 +59,6 @@ func (r request) perform(ctx context.Context, a *client.App) (done response, err
 		done.Original, err = h.attach()
 	}
 	return done, err
-}
-
-// awaitLock waits until no other command changes the list. Closing the result releases the lock.
-func awaitLock(ctx context.Context, path string) (*os.File, error) {
-	lock, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, err
-	}
-
-	locked := make(chan error)
-	go func() {
-		err := unix.Flock(int(lock.Fd()), unix.LOCK_EX)
-		select {
-		case locked <- err:
-		case <-ctx.Done():
-			lock.Close()
-		}
-	}()
-
-	select {
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	case err := <-locked:
-		if err != nil {
-			lock.Close()
-			return nil, fmt.Errorf("lock %s: %w", path, err)
-		}
-		return lock, nil
-	}
 }
 
 // writeList replaces the list, and has the guards mounted at each boot for as long as it has entries.

@@ -1,39 +1,14 @@
 package live
 
 import (
-	"context"
-	"errors"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"testing"
-	"time"
 
 	"colloid.net/cli/filetree"
 	"colloid.net/internal/livedir"
 	"colloid.net/internal/resident"
 )
-
-func TestACommandWaitsForTheLock(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "lock")
-	first, err := awaitLock(t.Context(), path)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if _, err := awaitLock(ctx, path); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("the wait for a taken lock has ended with %v", err)
-	}
-
-	first.Close()
-	second, err := awaitLock(t.Context(), path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	second.Close()
-}
 
 func TestAHolderOfFormat2SeesOnlyTheFirstFile(t *testing.T) {
 	old := resident.Process{Arguments: []string{`{"Directories": "/etc/colloid-directories.json"}`}}

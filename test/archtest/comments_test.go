@@ -99,6 +99,8 @@ func receiver(d *ast.FuncDecl) string {
 			kind = k.X
 		case *ast.IndexExpr:
 			kind = k.X
+		case *ast.IndexListExpr:
+			kind = k.X
 		case *ast.Ident:
 			return k.Name + "."
 		default:

@@ -20,7 +20,7 @@ var otherFiles = map[string]string{
 	"cli/compose/live.go":           "only whether a mounted directory has a file",
 	"cli/docker/movedlist/":         "the host's list and links",
 	"cli/edits/host.go":             "the host's records and its pinned key",
-	"cli/edits/lock_linux.go":       "the locks of those records",
+	"cli/asroot/lock_linux.go":      "the host's locks",
 	"cli/docker/engine/":            "Docker's settings",
 	"cli/docker/move/":              "the kernel's tables of sockets and addresses",
 	"cli/docker/units/":             "the files of systemd's units, of which it shows only calls of Compose",

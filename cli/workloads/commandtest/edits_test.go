@@ -116,7 +116,7 @@ func (h *editedHost) tickErr(after time.Duration) error {
 
 	h.Locked(func() {})
 	defer h.Locked(func() {})
-	return edits.Tick(a, h.now)
+	return edits.Tick(h.t.Context(), a, h.now)
 }
 
 // tick runs the timer some times, 30 s apart.
