@@ -34,7 +34,11 @@ func (c *Cluster) serveStream(host string, connection net.Conn, payload []byte) 
 		_ = volumepb.NewConn(bytes.NewBuffer(frame[4:])).Receive(request)
 	}
 
-	go func() { _, _ = io.Copy(io.Discard, connection) }()
+	drained := make(chan struct{})
+	go func() {
+		_, _ = io.Copy(io.Discard, connection)
+		close(drained)
+	}()
 
 	c.mutex.Lock()
 	data := c.streamReply(host, open, request)
@@ -43,7 +47,15 @@ func (c *Cluster) serveStream(host string, connection net.Conn, payload []byte) 
 	end := api.StreamClose{Handle: open.Handle, Flag: api.StreamFin}
 	frames := api.AppendStreamData(nil, open.Handle, data)
 	_, _ = connection.Write(api.AppendFrame(frames, byte(api.CodeStreamClose), end.Append(nil)))
-	time.Sleep(time.Millisecond) // the client may still be writing its request
+
+	// The client may still be writing its request, so only the other direction ends now.
+	if socket, isSocket := connection.(*net.UnixConn); isSocket {
+		_ = socket.CloseWrite()
+		_ = socket.SetReadDeadline(time.Now().Add(time.Second))
+		<-drained
+		return
+	}
+	time.Sleep(time.Millisecond)
 }
 
 // opensSnapshots reports whether a stream is one of those on which a release snapshots all its volumes at once.

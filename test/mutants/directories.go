@@ -10,9 +10,9 @@ var directoryMutants = []mutant{
 	},
 	{
 		name:  "directories-no-wait-for-the-lock",
-		file:  "cli/live/root_linux.go",
-		edits: []edit{{"unix.LOCK_EX)", "unix.LOCK_EX|unix.LOCK_NB)"}},
-		suite: suite{"cli/live", "TestACommandWaitsForTheLock"},
+		file:  "cli/asroot/lock_linux.go",
+		edits: []edit{{"kind != ExclusiveIfFree", "false"}},
+		suite: suite{"cli/asroot", "TestLocksExcludeEachOther"},
 	},
 	{
 		name:  "directories-file-chooses-a-sensitive-path",
