@@ -17,7 +17,7 @@ type Refusal struct {
 	Kind Kind
 	// Object tells the refusal from others of its kind. It is empty if the kind has no objects.
 	Object string
-	// Cause says what would go wrong.
+	// Cause states the trouble.
 	Cause string
 	// Remedy has the sentences that say how to remove the cause, separated by newlines. It does not mention --accept.
 	Remedy string
@@ -30,7 +30,7 @@ type Refusal struct {
 type Step struct {
 	// Question follows the causes, in place of their remedies. Its last line asks, and any lines before that describe the step.
 	Question string
-	// Take makes the change, once the operator has agreed to all of the command.
+	// Take makes the change, once the operator has agreed to all of the command. It is nil if the command's plan has that change.
 	Take func(context.Context) error
 }
 

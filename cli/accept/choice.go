@@ -47,15 +47,16 @@ func (s Set) Standing(refusals []Refusal) []Refusal {
 	return slices.DeleteFunc(slices.Clone(refusals), func(r Refusal) bool { return s.Lifts(r.Kind, r.Object) })
 }
 
-// Parse returns the choices in a value of --accept, which has commas between them. An object may have commas too, so a comma
+// Parse returns the choices in a value of --accept, which has commas between them. A path may have commas too, so a comma
 // ends one only if a known kind follows.
 func Parse(text string, known []Kind) (choices Set, _ error) {
 	for word := range strings.SplitSeq(text, ",") {
 		choice, hasEquals := parseWord(word)
 		last := len(choices) - 1
+		followsPath := last >= 0 && choices[last].Object != "" && choices[last].Kind.Rule().Object == Path
 
 		switch isKnown := slices.Contains(known, choice.Kind); {
-		case !isKnown && last >= 0 && choices[last].Object != "" && choices[last].Kind.Rule().Object == Path:
+		case !isKnown && followsPath:
 			choices[last].Object += "," + word
 		case !isKnown:
 			return nil, fmt.Errorf("this command has no refusal of the kind %.40q, expected one of %s", choice.Kind, Join(known))

@@ -13,9 +13,11 @@ const (
 
 // The refusals about Docker.
 const (
-	LocalLogs Kind = "local-logs"
-	NoUpdates Kind = "no-updates"
-	Stop      Kind = "stop"
+	Cron          Kind = "cron"
+	DockerNetwork Kind = "docker-network"
+	LocalLogs     Kind = "local-logs"
+	NoUpdates     Kind = "no-updates"
+	Stop          Kind = "stop"
 )
 
 // The refusals about data.
@@ -46,9 +48,9 @@ type Rule struct {
 	Object string
 	// NeedsObject is set if the kind alone lifts nothing, because a flag that stays in a script would also give up later objects.
 	NeedsObject bool
-	// Refuses says what the command would otherwise do.
+	// Refuses is the reason for the refusal.
 	Refuses string
-	// Accepts says what happens once the refusal is lifted.
+	// Accepts is the result of lifting the refusal.
 	Accepts string
 }
 
@@ -61,10 +63,19 @@ var Rules = map[Kind]Rule{
 		Refuses: "A new route needs ports 80 and 443, which your own proxy has",
 		Accepts: "The proxy goes behind the edge, and no longer sees its clients' addresses",
 	},
+	Cron: {
+		Refuses: "A crontab, or a script that it names, has a `docker` call that would fail after the move",
+		Accepts: "That call fails, and its script may go on without it",
+	},
 	DiscardEdits: {
 		Object:  "SERVICE",
 		Refuses: "A deploy from another machine would replace files that were changed on a host",
 		Accepts: "The service gets this machine's files",
+	},
+	DockerNetwork: {
+		Object:  "NETWORK",
+		Refuses: "A new project has an external network in which Docker runs containers, and could not reach those",
+		Accepts: "The project gets Colloid's network of that name",
 	},
 	DockerUser: {
 		Refuses: "Rules in the chain `DOCKER-USER` guard Docker's containers, and would not guard Colloid's",
@@ -106,7 +117,7 @@ var Rules = map[Kind]Rule{
 	},
 	NoSnapshot: {
 		Refuses: "The snapshot before a release or a job has failed",
-		Accepts: "Nothing can undo what the release or the job does to the data",
+		Accepts: "Nothing can undo the changes that the release or the job makes to the data",
 	},
 	NoUpdates: {
 		Object:  "IMAGE",
@@ -130,8 +141,8 @@ var Rules = map[Kind]Rule{
 	},
 	StaleDirectory: {
 		Object:  Path,
-		Refuses: "A directory fills a volume, and cannot be live",
-		Accepts: "The directory keeps the files of that day",
+		Refuses: "A directory fills a volume, and cannot be live. Or a move finds a webroot of certbot that has other files",
+		Accepts: "The directory keeps the files of that day. A webroot stays a copy. Without `PATH`, `up` and `run` attach nothing, except in a move",
 	},
 	Stop: {
 		Object: "NAME", NeedsObject: true,

@@ -143,7 +143,11 @@ func (a *App) HasAgreed(step *accept.Step) bool { return slices.Contains(a.agree
 // TakeSteps takes the steps to which the operator has agreed, each once. Call it just before the command's first change.
 func (a *App) TakeSteps(ctx context.Context) error {
 	for ; a.stepsTaken < len(a.agreed); a.stepsTaken++ {
-		if err := a.agreed[a.stepsTaken].Take(ctx); err != nil {
+		take := a.agreed[a.stepsTaken].Take
+		if take == nil {
+			continue
+		}
+		if err := take(ctx); err != nil {
 			return err
 		}
 	}

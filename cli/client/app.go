@@ -68,6 +68,8 @@ type App struct {
 	FlagsFor func(command []string) []string
 	// Run runs another command on the same cluster. That command asks no questions, and prints only on standard error.
 	Run func(ctx context.Context, arguments ...string) error
+	// RunWithInput is like Run for a command that reads a secret from standard input.
+	RunWithInput func(ctx context.Context, input io.Reader, arguments ...string) error
 	// Digests caches the hashes of binaries by path.
 	Digests map[string][sha256.Size]byte
 	// HandlesInterrupt is set by commands that must be allowed to finish after an interrupt; see execute.

@@ -12,24 +12,12 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// A read-only directory is usually a copy. One that is empty when its project moves from Docker waits for files that a program of the
-// host writes, such as an ACME challenge, and those cannot wait for a copy. It becomes a volume, which the move makes live. The
-// volume's name tells later commands so, when the directory may have files.
+// A read-only directory is usually a copy. A [Webroot] gets files that a program of the host writes, such as an ACME challenge, and
+// those cannot wait for a copy. When its project moves from Docker, it becomes a volume, which the move makes live. The volume's
+// name tells later commands so, when the directory may have other files.
 
 // liveSuffix ends the name of such a volume.
 const liveSuffix = "-live"
-
-// EmptyDirectories returns the sources that would be copies of a directory without files, and could be volumes instead.
-func (p *Project) EmptyDirectories() (sources []string) {
-	for _, m := range p.binds() {
-		isCopy := m.ReadOnly && !p.isOnHost(m.Source) && p.dataSourceOf(m.Source) == ""
-		isNewCopy := isCopy && !slices.Contains(sources, m.Source)
-		if isNewCopy && hasOnlyDirectories(m.Source) && p.canBeVolume(m.Source) {
-			sources = append(sources, m.Source)
-		}
-	}
-	return sources
-}
 
 // hasOnlyDirectories counts a link as a file, because the host's programs could not follow it in a live directory.
 func hasOnlyDirectories(path string) bool {
@@ -56,7 +44,7 @@ func (p *Project) canBeVolume(source string) bool {
 	return true
 }
 
-// MakeLive turns some of the [Project.EmptyDirectories] into volumes. Call it before Convert.
+// MakeLive turns some of the [Project.Webroots] into volumes. Call it before Convert.
 func (p *Project) MakeLive(sources []string) { p.live = append(p.live, sources...) }
 
 // KeepLive repeats an earlier MakeLive. wasLive reports whether a source has become the volume with a name, at a target.

@@ -268,10 +268,11 @@ func assignGroups(services []*service, existing map[string]string) {
 	}
 }
 
-// WritableFile is a single file that a service mounts without :ro, and that becomes a read-only copy.
+// WritableFile is a file or a directory that a service mounts without :ro, and that becomes a read-only copy.
 type WritableFile struct {
 	Service, Source string
 	Name            string // as the Compose file has it
+	IsDirectory     bool
 }
 
 // bind translates a bind mount. A path of this machine becomes a volume if the project writes data to it, and otherwise
@@ -305,9 +306,7 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 	default:
 		s.warn("volumes", "%s is sent as a copy, which each deploy updates, and %s IS READ-ONLY; add :ro to confirm or, "+
 			"if the service writes to it, %s", source, m.Target, replicate)
-		if isFile {
-			p.WritableFiles = append(p.WritableFiles, WritableFile{Service: s.Name, Source: m.Source, Name: source})
-		}
+		p.WritableFiles = append(p.WritableFiles, WritableFile{Service: s.Name, Source: m.Source, Name: source, IsDirectory: !isFile})
 	}
 
 	return s.sendCopy(m.Source, m.Target)

@@ -166,6 +166,9 @@ func (s *service) hostPath(m types.ServiceVolumeConfig) error {
 
 // travellingPath translates the mount of a host's path that is not tied to one host or to a share.
 func (s *service) travellingPath(m types.ServiceVolumeConfig, rule pathRule) error {
+	if slices.Contains(s.project.live, m.Source) {
+		return s.dataVolume(m)
+	}
 	if isCopy, err := s.copyFromHost(m, rule); isCopy || err != nil {
 		return err
 	}

@@ -114,7 +114,7 @@ func Reasons(err error) error {
 	return err
 }
 
-// CauseOf returns what has gone wrong, without the remedy and the outcome.
+// CauseOf returns the text of an error without the remedy and the outcome.
 func CauseOf(err error) string {
 	cause, _ := cmdline.SplitRemedy(Reasons(err).Error())
 	return cause

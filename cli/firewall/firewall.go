@@ -1,8 +1,8 @@
 // Package firewall reads a host's packet filter, and answers a few questions about it: whom a published port would lose or gain
 // under Colloid, and whether containers could work at all.
 //
-// It is no evaluator of firewalls. It follows only the rules that decide by an interface, a port or a connection's state, and
-// passes over every rule that concerns some clients and not others.
+// It is no evaluator of firewalls. Except in [Rules.Translate], it follows only the rules that decide by an interface, a port or a
+// connection's state, and passes over every rule that concerns some clients and not others.
 package firewall
 
 import (
@@ -46,7 +46,7 @@ func (r *Rules) manager(c *chain) *firewalls.Firewall {
 	switch {
 	case c.table == "inet firewalld":
 		return &firewalls.Firewalld
-	case r.find(c.table, "ufw-user-input") != nil || r.find(c.table, "ufw6-user-input") != nil:
+	case r.find(c.table, ufwInput) != nil || r.find(c.table, "ufw6-user-input") != nil:
 		return &firewalls.UFW
 	}
 	return nil
@@ -119,22 +119,6 @@ func (r *Rules) Lists(port workload.Port, family workload.Families) bool {
 	return true
 }
 
-// OpenIPv4 returns the commands that open a port or a range to all IPv4 clients. It returns "" if no program manages the input,
-// or if a rule may keep some clients from Docker's ports today.
-func (r *Rules) OpenIPv4(port workload.Port) string {
-	if len(r.DockerUserLimits())+len(r.ForwardLimits()) > 0 || !port.Families.Includes(workload.IPv4) || port.Address.Is6() {
-		return ""
-	}
-
-	var commands []string
-	for _, c := range r.chains {
-		if f := r.manager(c); f != nil && c.hook == "input" && c.families.Includes(workload.IPv4) {
-			commands = append(commands, f.OpenIPv4(port.Host, port.Host+port.Following, protocolOf(port)))
-		}
-	}
-	return strings.Join(slices.Compact(commands), "; ")
-}
-
 func protocolOf(port workload.Port) string {
 	if port.Protocol == workload.UDP {
 		return "udp"
@@ -150,6 +134,8 @@ type Obstacle struct {
 	Name string
 	// Commands let that traffic pass. They are empty for DOCKER-USER, whose limits an exemption would silently lift.
 	Commands string
+	// OutlastsBoot is set if the commands also save their rules.
+	OutlastsBoot bool
 }
 
 // Obstacles returns the firewalls under which a container could not work. It looks only at IPv4, which every container needs.
@@ -175,16 +161,16 @@ func (r *Rules) Obstacles() (obstacles []Obstacle) {
 
 func (r *Rules) obstacleOf(d dropper) Obstacle {
 	switch manager := r.manager(d.base); {
-	case slices.Contains(d.path, dockerUser):
+	case slices.Contains(d.path, dockerUser) && r.routingChain() == nil:
 		return Obstacle{Name: "the chain " + dockerUser}
 	case manager != nil:
-		return Obstacle{manager.Name, manager.Allow}
+		return Obstacle{manager.Name, manager.Allow, true}
 	case d.last == nil && r.isDockers(d.base):
-		return Obstacle{"Docker's policy for the chain " + d.base.name, firewalls.Docker.Allow}
+		return Obstacle{"Docker's policy for the chain " + d.base.name, firewalls.Docker.Allow, true}
 	case d.base.isIPTables:
-		return Obstacle{"iptables", firewalls.Other.Allow}
+		return Obstacle{Name: "iptables", Commands: firewalls.Other.Allow}
 	}
 
 	name := d.base.table + " " + d.base.name
-	return Obstacle{"the chain " + name, strings.Join(firewalls.ExemptContainers(name, d.base.hook), "; ")}
+	return Obstacle{Name: "the chain " + name, Commands: strings.Join(firewalls.ExemptContainers(name, d.base.hook), "; ")}
 }

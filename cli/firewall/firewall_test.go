@@ -77,7 +77,7 @@ func describe(r *Rules) string {
 	note(r.DropsInput(), "drops")
 	note(r.Lists(port, workload.IPv4), "IPv4")
 	note(r.Lists(port, workload.IPv6), "IPv6")
-	note(r.OpenIPv4(port) != "", "advice")
+	note(len(r.Openings(port)) > 0, "advice")
 	for _, obstacle := range r.Obstacles() {
 		facts = append(facts, "blocked by "+obstacle.Name)
 	}
@@ -138,5 +138,6 @@ func FuzzParse(f *testing.F) {
 		if facts := describe(Parse(text)); strings.HasPrefix(facts, "IPv4") {
 			t.Errorf("got %s", facts)
 		}
+		Parse(text).Translate(workload.Port{Host: 8080, Container: 80}, nil)
 	})
 }

@@ -149,3 +149,9 @@ func RemedyFor(name string, cause operator.Cause) string {
 	}
 	return ""
 }
+
+// RegistryOf returns the registry in the name of an image. Docker Hub is docker.io.
+func RegistryOf(name string) string {
+	registry, _ := splitName(name)
+	return registry
+}

@@ -91,12 +91,21 @@ func checkFileSystem(path string) error {
 	defer directory.Close()
 
 	if _, err := unix.IoctlGetUint32(int(directory.Fd()), unix.FS_IOC_GETFLAGS); err != nil {
-		return fmt.Errorf("read the attributes of %s: %w", above, err)
+		return withFileSystemAdvice(fmt.Errorf("read the attributes of %s: %w", above, err))
 	}
 	if _, err := livedir.HandleOf(above); err != nil {
-		return err
+		return withFileSystemAdvice(err)
 	}
 	return livedir.CheckMappable(directory)
+}
+
+// withFileSystemAdvice adds the remedy to an error that shows a file system to lack a feature.
+func withFileSystemAdvice(err error) error {
+	if !errors.Is(err, errors.ErrUnsupported) && !errors.Is(err, unix.ENOTTY) {
+		return err
+	}
+	return fmt.Errorf("its file system cannot have a live directory: %w\n"+
+		"  Move the project to a local file system, such as ext4, XFS or Btrfs. An overlay, FUSE or NFS does not work.", err)
 }
 
 // firstLink returns the relative path of a symbolic link in a directory, or "". It leaves out what it cannot read.

@@ -90,6 +90,18 @@ func CheckBackups(ctx context.Context, s *client.Session, all []Candidate) []acc
 	}}
 }
 
+// CheckFirstAttach is like CheckBackups, but refuses nothing on a host whose operator has accepted live directories before, with an
+// attach or a move.
+func CheckFirstAttach(ctx context.Context, s *client.Session, all []Candidate) []accept.Refusal {
+	// A list that cannot be read shows no such choice.
+	directories, _ := Read(s.App)
+	moved, _ := movedlist.Read(s.App.Variable)
+	if len(directories)+len(moved) > 0 {
+		return nil
+	}
+	return CheckBackups(ctx, s, all)
+}
+
 // askDestination returns nil if a backup destination lists its backups.
 func askDestination(ctx context.Context, s *client.Session) error {
 	status, err := s.Status()

@@ -120,6 +120,12 @@ func openChange(ctx context.Context, a *client.App, o options) (*change, error) 
 		return nil, err
 	}
 
+	release, err := a.TakeTurn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	a.AtExit(release)
+
 	path := target.ClusterFilePath()
 	if err := checkWorkingCopy(a, target); err != nil {
 		return nil, err

@@ -106,6 +106,33 @@ policy edged { certificate /${SECOND} /${THIRD} }`)
 	}
 }
 
+func TestTheLastHostSuppliesOnlyTheWitnesssSecret(t *testing.T) {
+	f, err := clusterfile.Parse("proposed", `cluster 5d0c2b7e91a4f368
+host root@host1 { cell 3f9a6c01d2b47e58 }
+host root@host2 {}
+policy blockd { witness https://pi.example.com { token ${BLOCKD_TOKEN_1} } }
+policy backup { password ${BACKUP_PASSWORD_1} }`)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	target := new(client.Context)
+	target.Follow(f, "")
+	survivor, _ := recordingHost(t, f.Hosts[0].Destination)
+	successor, _ := recordingHost(t, f.Hosts[1].Destination)
+	c := newChange(survivor.app, options{}, target, f, "")
+	c.hosts[f.Hosts[0]], c.hosts[f.Hosts[1]], successor.entry = survivor, successor, f.Hosts[1]
+
+	if said := fmt.Sprint(c.checkSecrets(successor)); !strings.Contains(said, "the witness's token") {
+		t.Errorf("without the token, the error is %s", said)
+	}
+
+	survivor.record.Secrets = map[string]string{"BLOCKD_TOKEN_1": "token", "BACKUP_PASSWORD_1": "chosen by one host"}
+	if said := fmt.Sprint(c.checkSecrets(successor)); strings.Contains(said, "BLOCKD") || !strings.Contains(said, "BACKUP_PASSWORD_1") {
+		t.Errorf("with the survivor's secrets, the error is %s", said)
+	}
+}
+
 func TestAJoiningHostIsCheckedForTheBackupDirectory(t *testing.T) {
 	for destination, warns := range map[string]bool{"/var/backups/colloid": true, "sftp:backup@nas:/colloid": false} {
 		f, err := clusterfile.Parse("proposed", `cluster 5d0c2b7e91a4f368

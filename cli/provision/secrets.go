@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
@@ -46,7 +47,44 @@ func (c *change) secret(name string) string {
 
 // secretFor is like secret, but a host keeps the value that it has unless the operator gives one, or it alone disagrees.
 func (c *change) secretFor(h *plannedHost, name string) string {
-	return cmp.Or(c.app.Variable(name), c.agreedSecret(name), h.record.Secrets[name], c.secret(name))
+	return cmp.Or(c.app.Variable(name), c.agreedSecret(name), h.record.Secrets[name], c.secret(name), c.witnessSecret(name))
+}
+
+// isOfWitness reports whether a reference stands for the witness's token or secret key.
+func isOfWitness(name string) bool {
+	return strings.HasPrefix(name, strings.ToUpper(witnessPolicy)+"_")
+}
+
+// witnessSecret returns the value that a member has for a secret of the witness, or "". One member's word is enough, because after the
+// loss of one of two hosts there is no other. The cluster file names the witness, so a false value can only be refused there.
+func (c *change) witnessSecret(name string) string {
+	if !isOfWitness(name) {
+		return ""
+	}
+
+	for _, entry := range c.file.Hosts {
+		h := c.hosts[entry]
+		isMember := entry.Cell != "" && h != nil && c.isKnown(entry)
+		if isMember && h.record.Secrets[name] != "" {
+			return h.record.Secrets[name]
+		}
+	}
+	return ""
+}
+
+// describeSecret says what a reference stands for.
+func describeSecret(name string) string {
+	switch policy, _, _ := strings.Cut(strings.ToLower(name), "_"); {
+	case isOfWitness(name) && strings.Contains(name, "_TOKEN_"):
+		return "the witness's token, from /var/lib/colloid-witness/token on that server"
+	case isOfWitness(name):
+		return "the secret key of the witness's bucket"
+	case policy == "backup":
+		return "the password or the access key of the backups"
+	case policy == clusterfile.Registries:
+		return "the password of a registry"
+	}
+	return "a value in host policy"
 }
 
 // checkSecrets names every secret of a host's policies that has no value, so that the operator can fetch them all at once.
@@ -54,8 +92,8 @@ func (c *change) checkSecrets(h *plannedHost) error {
 	var missing []error
 	check := func(name string) string {
 		if c.secretFor(h, name) == "" {
-			missing = append(missing, fmt.Errorf("the cluster file refers to the secret %s, which your machine does not have\n"+
-				"  Pass each secret in an environment variable of the same name, and run the command again.", name))
+			missing = append(missing, fmt.Errorf("the cluster file refers to the secret %s, which your machine does not have: it is %s\n"+
+				"  Pass each secret in an environment variable of the same name, and run the command again.", name, describeSecret(name)))
 		}
 		return name
 	}

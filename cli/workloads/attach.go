@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -21,8 +20,8 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// A directory that has filled a volume keeps that day's files unless it is live, and deleting the files of a live one deletes the
-// data. Neither is a safe default, so the operator chooses.
+// A directory that has filled a volume keeps that day's files unless it is live, and an archive of it would still succeed. So a deploy
+// on a host attaches each such directory, or refuses, unless the operator has declined with a flag.
 
 // attachFlag is --attach, which has three states.
 type attachFlag struct {
@@ -31,8 +30,8 @@ type attachFlag struct {
 }
 
 func (f *attachFlag) register(a *client.App, command *cobra.Command) {
-	a.RegisterAccept(command, accept.StaleDirectory)
-	command.Flags().BoolVar(&f.value, "attach", false, "on a host, mount the volumes on their directories, such as ./data; --attach=false leaves those as they are")
+	a.RegisterAccept(command, accept.NoBackup, accept.StaleDirectory)
+	command.Flags().BoolVar(&f.value, "attach", false, "mount the volumes on their directories, such as ./data, even without backups; --attach=false leaves those as they are")
 	f.flag = command.Flags().Lookup("attach")
 }
 
@@ -117,39 +116,17 @@ func (d *directoryChoice) make(ctx context.Context, c *deploy.Change) error {
 		return err
 	}
 
-	var messages []string
-	for _, r := range d.session.App.Unaccepted(refusals) {
-		messages = append(messages, r.String())
-	}
-	if len(messages) > 0 {
-		return exit.Rejected(messages...)
-	}
-	return nil
+	return client.RefusalError(exit.Usage, d.session.App.Unaccepted(refusals), "nothing was written")
 }
 
 // choose sets chosen. It returns the refusals that the choice leaves.
 func (d *directoryChoice) choose(ctx context.Context, all []live.Candidate) (refusals []accept.Refusal, err error) {
 	a := d.session.App
 	if !d.flag.value {
+		if isDeclined := d.flag.isSet() || a.Accepted.Has(accept.StaleDirectory); isDeclined {
+			return nil, nil
+		}
 		all = live.Unlisted(a, all)
-	}
-
-	possible := live.Possible(a, all)
-	isDeclined := d.flag.isSet() || a.Accepted.Has(accept.StaleDirectory)
-	lacksChoice := false
-
-	switch {
-	case d.flag.value:
-	case isDeclined:
-		return nil, nil
-	case len(possible) == 0:
-	case a.Dialect == client.DialectCompose: // Docker shares the directory, and its command has no such flag
-	case !a.IsInteractive():
-		lacksChoice = true
-	case !askToAttach(a, possible): // the question has not named the others
-		all = slices.DeleteFunc(all, func(c live.Candidate) bool {
-			return slices.ContainsFunc(possible, func(named live.Candidate) bool { return named.Volume == c.Volume })
-		})
 	}
 
 	all, err = live.Examine(ctx, d.session, d.project, all, live.AttachOptions{})
@@ -161,8 +138,9 @@ func (d *directoryChoice) choose(ctx context.Context, all []live.Candidate) (ref
 		}
 	}
 
-	if lacksChoice && len(d.chosen) > 0 {
-		refusals = append(refusals, refuseScript(d.chosen))
+	// Docker's command has no flag that could lift the refusal.
+	if !d.flag.value && a.Dialect != client.DialectCompose {
+		refusals = append(refusals, live.CheckFirstAttach(ctx, d.session, d.chosen)...)
 	}
 	return refusals, err
 }
@@ -250,32 +228,6 @@ func (d *directoryChoice) attachable(filled []*volumes.Fill) (names []string) {
 		names = append(names, c.Volume)
 	}
 	return names
-}
-
-// refuseScript returns the refusal for a script that could attach some directories, and has not said whether it wants to.
-func refuseScript(all []live.Candidate) accept.Refusal {
-	return accept.Refusal{Kind: accept.StaleDirectory, Cause: "a script must choose whether this host shares " + namesOfDirectories(all) + " with the services\n" +
-		"  With --attach, the directory has the current data, as under Docker. Deleting its files then deletes the data.\n" +
-		"  With --attach=false, it keeps today's files, and a backup of that path gets no new data."}
-}
-
-func askToAttach(a *client.App, all []live.Candidate) bool {
-	a.Talk("If you attach %s, this host shares the files with the services, as under Docker. Deleting the directory then deletes the data.\n"+
-		"Otherwise it keeps today's files, and a backup of that path gets no new data.", namesOfDirectories(all))
-
-	changes, _ := live.Describe(all)
-	for _, line := range changes {
-		a.Talk("Colloid would %s", line)
-	}
-	return a.Ask("Attach %s? [y/N]", namesOfDirectories(all)) == client.Yes
-}
-
-func namesOfDirectories(all []live.Candidate) string {
-	var names []string
-	for _, c := range all {
-		names = append(names, c.Name)
-	}
-	return strings.Join(names, " and ")
 }
 
 // attachFilled attaches the chosen directories that have just filled their volumes. The operator may interrupt the wait for the

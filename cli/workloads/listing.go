@@ -3,12 +3,15 @@ package workloads
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
 )
 
 // firstListing makes docker answer for a project that root deploys for the first time, on a host whose docker is linked. Otherwise
@@ -40,7 +43,8 @@ func (l *firstListing) try(ctx context.Context) {
 		return
 	}
 
-	needsListing := a.Root && l.project.isNewToHost(a) && hostsetup.IsLinked(a)
+	// A restored project has had an entry on the lost host, whichever account has moved it there.
+	needsListing := (a.Root || l.project.isRestored()) && l.project.isNewToHost(a) && hostsetup.IsLinked(a)
 	if !needsListing {
 		return
 	}
@@ -79,11 +83,14 @@ func (l *firstListing) finish(ctx context.Context, outcome error) error {
 
 // isNewToHost reports whether a project is not deployed yet, or has been restored without its entry on the host's list.
 func (p *placedProject) isNewToHost(a *client.App) bool {
-	for _, spec := range p.stored {
-		if spec.RestoreID != 0 {
-			list, err := movedlist.Read(a.Variable)
-			return err != nil || list.Project(p.Spelling) == nil // the attempt to list it reports the error
-		}
+	if !p.isRestored() {
+		return len(p.stored) == 0
 	}
-	return len(p.stored) == 0
+
+	list, err := movedlist.Read(a.Variable)
+	return err != nil || list.Project(p.Spelling) == nil // the attempt to list it reports the error
+}
+
+func (p *placedProject) isRestored() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(p.stored)), func(spec *workload.Spec) bool { return spec.RestoreID != 0 })
 }

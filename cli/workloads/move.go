@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/docker/move"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/plan"
+	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 )
 
@@ -22,6 +23,8 @@ type moveFlags struct {
 	projects []string
 	link     bool
 	linkFlag *pflag.Flag
+
+	webroots []compose.Webroot // see makeWebrootsLive
 }
 
 func (f *moveFlags) register(a *client.App, command *cobra.Command) {
@@ -59,8 +62,24 @@ func (f fileFlags) refuseBesideDocker(ctx context.Context, s *client.Session, pr
 		return nil
 	}
 
-	_, err := move.Find(ctx, s, f.moveRequest(project, all))
-	return err
+	r := f.moveRequest(project, all)
+	if _, err := move.Find(ctx, s, r); err != nil {
+		return err
+	}
+	return f.checkFirstDeploy(ctx, s, project, r)
+}
+
+// checkFirstDeploy asks the hosts' Docker about a project that is new to the cluster, and that does not move.
+func (f fileFlags) checkFirstDeploy(ctx context.Context, s *client.Session, project *placedProject, r move.Request) error {
+	if len(project.stored) > 0 || r.OnlyWarns {
+		return nil
+	}
+
+	operator, err := OwnEntry(s)
+	if err != nil || operator.Role == trust.RoleDeploy {
+		return err
+	}
+	return s.App.Refuse(exit.Usage, move.CheckFirstDeploy(ctx, s, r, f.imports.Host != ""))
 }
 
 // findMove returns the move that `up` has to make or to finish, or nil.
@@ -78,10 +97,14 @@ func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedPr
 	r := f.memberRequest(a, project, all)
 	r.Force, r.DryRun, r.Allowed, r.EnvFiles = f.force, f.DryRun, f.files.allowed, f.files.compose.EnvFiles
 	r.Confirmed, r.LinkDocker, r.DeclinesLink = strings.Join(f.move.projects, ","), asksForLink, !f.move.link
-	r.Prepare = func(other *compose.Project) (move.Request, error) { return f.prepareMember(a, other) }
+	r.Attaches, r.Webroots = f.attach.value, f.move.webroots
+	r.Prepare = func(other *compose.Project) (move.Request, error) { return f.prepareMember(ctx, a, other) }
 	err = a.With(func(s *client.Session) error {
 		set, err = move.Find(ctx, s, r)
-		return err
+		if set != nil || err != nil {
+			return err
+		}
+		return f.files.checkFirstDeploy(ctx, s, project, r)
 	})
 	if err != nil {
 		return nil, err
@@ -98,10 +121,10 @@ func (f *upFlags) findMove(ctx context.Context, a *client.App, project *placedPr
 }
 
 // prepareMember returns the request for a project that moves together with the command's own, as if `up` had no flags.
-func (f *upFlags) prepareMember(a *client.App, project *compose.Project) (move.Request, error) {
+func (f *upFlags) prepareMember(ctx context.Context, a *client.App, project *compose.Project) (move.Request, error) {
 	plain := upFlags{files: fileFlags{files: project.Files, opened: project, allowed: f.files.allowed, verbose: f.files.verbose}}
 	plain.files.subject = project.Spelling + ": "
-	project.MakeLive(project.EmptyDirectories())
+	webroots := move.MakeWebrootsLive(ctx, a, project)
 	all, placed, err := prepareProject(a, plain.files, project)
 	if err != nil {
 		return move.Request{}, err
@@ -109,7 +132,10 @@ func (f *upFlags) prepareMember(a *client.App, project *compose.Project) (move.R
 	if err := plain.adjust(placed, all); err != nil {
 		return move.Request{}, err
 	}
-	return plain.memberRequest(a, placed, all), nil
+
+	r := plain.memberRequest(a, placed, all)
+	r.Webroots = webroots
+	return r, nil
 }
 
 // memberRequest is like moveRequest for a project that `up` may move.

@@ -122,7 +122,7 @@ func (f *upFlags) run(ctx context.Context, a *client.App) (err error) {
 
 // deploy deploys or moves a project that has been loaded.
 func (f *upFlags) deploy(ctx context.Context, a *client.App, project *compose.Project) error {
-	if err := f.makeEmptyDirectoriesLive(ctx, a, project); err != nil {
+	if err := f.makeWebrootsLive(ctx, a, project); err != nil {
 		return err
 	}
 

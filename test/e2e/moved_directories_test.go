@@ -127,10 +127,8 @@ func TestEveryPathOfAMoveIsCurrent(t *testing.T) {
 		h.writeFile("wiki.yaml", `services: {web: {image: "box:1", stop_signal: SIGKILL, command: sleep 100000, volumes: ["./pages:/www"]}}`+"\n")
 		h.in(`for name in wiki blog copy; do mkdir -p /srv/$name/pages; cp ~admin/wiki.yaml /srv/$name/compose.yaml; done
 			docker save box:1 >/root/box.tar; colloid images load /root/box.tar`)
-		h.expectAs("root", 2, "cd /srv/wiki; colloid up -d --yes", "--attach=false", "deletes the data")
-		h.asRoot("cd /srv/wiki; colloid up -d --attach; colloid exec -T web touch /www/new; ls pages", "./pages is live", "new")
-		h.shell(`printf 'n\ny\n' | ssh -tt root@host1 'cd /srv/blog; colloid up -d'`,
-			"Has the project run under Docker", "Deleting the directory then deletes the data", "./pages is live")
+		h.asRoot("cd /srv/wiki; colloid up -d; colloid exec -T web touch /www/new; ls pages", "./pages is live", "new")
+		h.shell(`echo n | ssh -tt root@host1 'cd /srv/blog; colloid up -d'`, "Has the project run under Docker", "deletes the data", "./pages is live")
 		h.expectAs("root", 2, "cd /srv/copy; colloid -p wiki up -d", "is live at /srv/wiki/pages")
 
 		h.asRoot(`cd /srv/copy; sed -i 's|./pages|/opt/app/data|' compose.yaml; echo 'x-colloid: {replicate: [/opt/app/data]}' >>compose.yaml`)
@@ -161,7 +159,7 @@ func TestEveryPathOfAMoveIsCurrent(t *testing.T) {
 	})
 }
 
-func TestEveryCommandThatFillsAServicesVolumeMakesTheChoice(t *testing.T) {
+func TestEveryCommandThatFillsAServicesVolumeAttaches(t *testing.T) {
 	testenv.Full(t)
 	needDockerHost(t)
 	t.Parallel()
@@ -177,20 +175,19 @@ func TestEveryCommandThatFillsAServicesVolumeMakesTheChoice(t *testing.T) {
 	const isLive = "colloid exec -T web touch /www/new; test -e pages/new"
 
 	h.step("run creates the service", func() {
-		h.expectAs("root", 2, "cd /srv/run; colloid run --rm tool true", "./pages", "--attach=false")
+		h.expectAs("root", 2, "cd /srv/run; colloid run --rm tool true", "--accept no-backup")
 		h.asRoot(`cd /srv/run; test -z "$(colloid ps -aq)"`)
-		h.shell(`echo y | ssh -tt root@host1 'cd /srv/run; colloid run -T --rm tool true'`, "Attach ./pages?", "./pages is live")
+		h.shell(`echo y | ssh -tt root@host1 'cd /srv/run; colloid run -T --rm tool true'`, "as with --accept no-backup?", "./pages is live")
 		h.asRoot("cd /srv/run; " + isLive)
 	})
 
 	h.step("run creates a volume for its job", func() {
 		h.asRoot("cd /srv/run; mkdir dumps; echo old >dumps/old")
-		h.expectAs("root", 2, "cd /srv/run; colloid run --rm dump true", "./dumps", "--attach=false")
 		h.asRoot(`cd /srv/run; test "$(docker compose run --rm dump sh -c 'echo first >/www/new; cat /www/old')" = old`)
 		h.awaitText("cat /srv/run/dumps/new", "first")
 		h.asRoot("cd /srv/run; echo edited >dumps/old; colloid run --rm dump cat /www/old", "edited")
 
-		// Only the run that creates the volume has a choice to make.
+		// Only the run that creates the volume attaches it.
 		h.asRoot("cd /srv/run; mkdir reports; colloid run --rm --attach=false report true; colloid run --rm report true")
 	})
 
@@ -212,8 +209,7 @@ func TestEveryCommandThatFillsAServicesVolumeMakesTheChoice(t *testing.T) {
 	h.step("up has copied nothing", func() {
 		h.asRoot("cd /srv/copied; colloid up -d --no-start --attach=false; timeout 5 colloid start || true")
 		h.awaitText(`colloid volumes -o json | tr -d ' \n' | grep -Po '"name":"copied.*?"serving":\K\w+'`, "true")
-		h.expectAs("root", 2, "cd /srv/copied; colloid up -d", "a script must choose")
-		h.asRoot("cd /srv/copied; colloid up -d --attach; test -e pages/old; " + isLive)
+		h.asRoot("cd /srv/copied; colloid up -d; test -e pages/old; " + isLive)
 	})
 }
 

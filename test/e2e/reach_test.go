@@ -46,6 +46,7 @@ type reachCase struct {
 	refusals []string // texts of the first refusal
 	guide    []string // the beginnings of the guide's blocks that apply
 	accept   string
+	hasSteps bool   // the move can write the rules itself
 	mesh     string // the script that lets the hosts talk
 }
 
@@ -59,6 +60,13 @@ const reachAllowList = `iptables -I DOCKER-USER -j DROP
 	for allowed in '-s 203.0.113.0/24' '-i br-+' '-m conntrack --ctstate ESTABLISHED'; do iptables -I DOCKER-USER $allowed -j RETURN; done
 	ip6tables -I INPUT -i eth0 -p tcp --dport 8080 ! -s 2001:db8:1::/48 -j DROP`
 
+// reachRoutes lets ufw's routes guard Docker's ports, and admits the private networks.
+const reachRoutes = `: >/etc/ufw/sysctl.conf; ufw allow 22/tcp; ufw --force enable
+	ufw route allow from 203.0.113.0/24 to any port 80 proto tcp
+	iptables -I DOCKER-USER -d 172.16.0.0/12 -p tcp --syn -j DROP
+	for private in 10.0.0.0/8 172.16.0.0/12; do iptables -I DOCKER-USER -s $private -j RETURN; done
+	iptables -I DOCKER-USER -j ufw-user-forward`
+
 func reachCases() map[string]reachCase {
 	all, office := slices.Collect(maps.Keys(reachClients)), []string{"office"}
 	return map[string]reachCase{
@@ -66,11 +74,15 @@ func reachCases() map[string]reachCase {
 		"ufw": {
 			// Its sysctl.conf could name settings that namespaces share.
 			packages: []string{"ufw"}, firewall: ": >/etc/ufw/sysctl.conf; ufw allow 22/tcp; ufw --force enable", open4: all,
-			refusals: []string{"does not list port 8080/tcp", "ufw drops the traffic"}, mesh: "ufw allow 12421/udp",
+			refusals: []string{"does not list port 8080/tcp", "ufw drops the traffic"}, mesh: "ufw allow 12421/udp", hasSteps: true,
+		},
+		"ufw-routes": {
+			packages: []string{"ufw"}, firewall: reachRoutes, open4: []string{"office", "lan"}, mesh: "ufw allow 12421/udp",
+			refusals: []string{"ufw allow from 203.0.113.0/24 to any port 8080", "ufw drops the traffic"}, accept: "--accept docker-user",
 		},
 		"firewalld": {
 			packages: []string{"firewalld"}, firewall: "systemctl start firewalld; firewall-cmd --reload", open4: all,
-			refusals: []string{"does not list port 8080/tcp", "firewalld drops the traffic"}, mesh: "firewall-cmd --add-port=12421/udp",
+			refusals: []string{"does not list port 8080/tcp", "firewalld drops the traffic"}, mesh: "firewall-cmd --add-port=12421/udp", hasSteps: true,
 		},
 		"nftables": {
 			firewall: reachPolicy, open4: office, refusals: []string{"does not list port 8080/tcp", "inet filter forward drops the traffic"},
@@ -104,6 +116,12 @@ func (c reachCase) store() imageStore {
 	return imageStore{packages: slices.Concat(dockerPackages, c.packages)}
 }
 
+// watchdogDocker starts a container again once the move has stopped it.
+const watchdogDocker = `#!/bin/sh
+[ "$3" != events ] || [ -e /run/watchdog-off ] || /usr/lib/real/docker start site-vault-1 >/dev/null
+exec /usr/lib/real/docker "$@"
+`
+
 func (c reachCase) run(h dockerHost) {
 	startReachNetwork(h)
 	h.loadImage("site:1", debimage.Image(h.t, v1.Config{Cmd: []string{"httpd", "-f", "-h", "/etc"}, StopSignal: "SIGKILL"}))
@@ -123,12 +141,29 @@ func (c reachCase) run(h dockerHost) {
 		h.t.Errorf("the advice opens a private port:\n%s", said)
 	}
 
-	h.asRoot(advice + "true")
+	// On a terminal, the operator agrees to each question. The first attempt fails, because something starts a container during it.
+	finish := func(exit int, text string) { h.expectAs("admin", exit, move+c.accept, text) }
+	if c.hasSteps {
+		finish = func(exit int, text string) {
+			h.expect(exit, "yes | head -3 | ssh -tt admin@host1 'cd site; colloid up'", text)
+		}
+	} else {
+		h.asRoot(advice + "true")
+	}
 	if c.accept != "" {
 		h.expectAs("admin", 2, move, c.accept)
 	}
 
-	h.asAdmin(move+c.accept, "site has moved from Docker")
+	h.writeFile("watchdog", watchdogDocker)
+	h.asRoot("mkdir /usr/lib/real; mv /usr/bin/docker /usr/lib/real; install ~admin/watchdog /usr/bin/docker")
+	finish(1, "Docker has it as before")
+	c.expectAnswers(h, 1, "docker compose exec -T")
+	if c.hasSteps {
+		h.asRoot("! (iptables -S; nft list table inet firewalld) 2>&1 | grep -e 'ufw-user.*8080' -e 'dport 8080 .*accept'")
+	}
+
+	h.asRoot("touch /run/watchdog-off")
+	finish(0, "site has moved from Docker")
 	c.expectAnswers(h, 1, "colloid exec -T")
 
 	// The key with which admin reaches the second host is the laptop's.

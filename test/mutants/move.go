@@ -12,7 +12,7 @@ var moveMutants = []mutant{
 	{
 		name:  "move-reach-advice-lifts-an-allow-list",
 		file:  "cli/firewall/firewall.go",
-		edits: []edit{{"case slices.Contains(d.path, dockerUser):", "case false:"}},
+		edits: []edit{{"case slices.Contains(d.path, dockerUser) && r.routingChain() == nil:", "case false:"}},
 		suite: suite{"cli/firewall", "TestRulesAreJudged"},
 	},
 	{
@@ -24,8 +24,20 @@ var moveMutants = []mutant{
 	{
 		name:  "move-reach-ignores-a-closed-port",
 		file:  "cli/docker/move/firewall.go",
-		edits: []edit{{"case rules.DropsInput():", "case false:"}},
+		edits: []edit{{"translation == nil && rules.DropsInput() &&", "false &&"}},
 		suite: suite{"cli/workloads/commandtest", "TestMoveShowsAllRefusalsAtOnce"},
+	},
+	{
+		name:  "move-step-opens-a-guarded-port",
+		file:  "cli/docker/move/firewall.go",
+		edits: []edit{{" && !rules.HasRuleFor(port.Port)", ""}},
+		suite: suite{"cli/workloads/commandtest", "TestNoPortIsOpenedAgainstOtherRules"},
+	},
+	{
+		name:  "move-step-outlasts-a-failure",
+		file:  "cli/docker/move/journal.go",
+		edits: []edit{{"closePorts(ctx, h.app, j.Opened)", ""}},
+		suite: suite{"cli/workloads/commandtest", "TestOnlyATerminalsYesChangesTheFirewall"},
 	},
 	{
 		name:  "move-reach-new-host-opens-a-guarded-port",

@@ -29,7 +29,7 @@ var checks = []planCheck{
 	(*Move).checkUnits,
 	(*Move).checkUnrouted,
 	(*Move).checkReach,
-	(*Move).checkFirewall, // after checkReach
+	(*Move).checkWebroots,
 }
 
 // checkData refuses sources that root cannot read.

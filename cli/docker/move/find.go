@@ -38,9 +38,12 @@ type Request struct {
 	Confirmed  string // the names in --from-docker, separated by commas
 	LinkDocker bool   // Find sets it for the system's cell, unless DeclinesLink is set
 	Force      bool
+	Attaches   bool // the operator has given --attach
 	DryRun     bool
 	Allowed    []string // the values of --allow-path
 	EnvFiles   []string // those with which the project has been loaded
+
+	Webroots []compose.Webroot // see MakeWebrootsLive
 
 	// The remaining fields are needed only with MayMove.
 
@@ -93,7 +96,7 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Set, error) {
 	// Only the system's cell can answer for the system's docker.
 	r.LinkDocker = r.LinkDocker || (isSystem && !r.DeclinesLink)
 
-	set := &Set{app: s.App}
+	set := &Set{app: s.App, logins: map[string]*registryLogin{}}
 	set.journals, err = readJournal(s.App)
 	if err != nil {
 		return nil, err

@@ -134,6 +134,8 @@ func (set *Set) gather(ctx context.Context, s *client.Session) error {
 	return ctx.Err()
 }
 
+var errMovedAlready = errors.New("it has moved already, so Docker runs it on old data")
+
 // admit returns the move of a neighbour, or the reason why there is none. Both are nil if the operator has chosen to stop the neighbour.
 func (set *Set) admit(ctx context.Context, s *client.Session, n neighbour, inventory engine.Inventory) (*Move, error) {
 	switch {
@@ -164,7 +166,7 @@ func (set *Set) admit(ctx context.Context, s *client.Session, n neighbour, inven
 		return nil, err
 	}
 	if m.stage == stageReleased || m.stage == stageFinished {
-		return nil, errors.New("it has moved already, so Docker runs it on old data")
+		return nil, errMovedAlready
 	}
 
 	m.declareAnonymousVolumes()

@@ -2,6 +2,7 @@ package move
 
 import (
 	"context"
+	"slices"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
@@ -47,6 +48,10 @@ func (m *Move) nextJournal(state projectState) *journal {
 	j.Project, j.Directory = m.Project.Spelling, m.Project.Model().WorkingDir
 	if earlier := m.journal; earlier != nil && (state.isHeld() || !earlier.Released) {
 		j.Groups, j.Containers, j.Neighbours = earlier.Groups, earlier.Containers, earlier.Neighbours
+		j.Opened = earlier.Opened
+	}
+	if m == m.set.first() {
+		j.Opened = slices.Concat(j.Opened, m.set.opened)
 	}
 
 	for _, group := range groupsOf(m.proposal.change.Steps) {

@@ -209,7 +209,7 @@ func isRefusal(err error) bool {
 	return cause != operator.CauseUnknown && cause != operator.CauseAbsent
 }
 
-func (m *Move) refuseWithoutUpdates(d plan.Desired, cause error) {
+func (m *Move) refuseWithoutUpdates(ctx context.Context, d plan.Desired, digest string, cause error) {
 	remedy := images.RemedyFor(d.Spec.Image, operator.CauseOf(cause))
 
 	// containerd's store also records a local image as pulled, once a build has used it as its base.
@@ -217,8 +217,15 @@ func (m *Move) refuseWithoutUpdates(d plan.Desired, cause error) {
 		remedy += "\n  If the image was made on this host, give its service `pull_policy: never` instead."
 	}
 
-	m.survey.refuseUntil(accept.NoUpdates, d.Spec.Image, "Colloid cannot pull %s, so %s would get no updates: %v%s", d.Spec.Image,
-		m.Project.ServiceOf(d.Name()), cause, remedy)
+	refusal := accept.Because(fmt.Errorf("Colloid cannot pull %s, so %s would get no updates: %v%s", d.Spec.Image, m.Project.ServiceOf(d.Name()), cause, remedy))
+	if operator.CauseOf(cause) == operator.CauseLogin && !m.acceptsNoUpdates(d) {
+		refusal.Step = m.set.loginStep(ctx, d.Spec.Image, d.Spec.Image+"@"+digest)
+	}
+	m.survey.refusals = with(m.survey.refusals, refusal.Until(accept.NoUpdates, d.Spec.Image))
+}
+
+func (m *Move) acceptsNoUpdates(d plan.Desired) bool {
+	return m.app.Accepted.Lifts(accept.NoUpdates, d.Spec.Image)
 }
 
 // checkUpdates refuses an image that Docker has pulled from a registry that refuses runnerd, and reports whether it has done so.
@@ -232,7 +239,8 @@ func (f imageFinder) checkUpdates(ctx context.Context, d plan.Desired, found *en
 		return false, nil
 	}
 
-	failure := f.askRegistry(ctx, d, cmp.Or(append(recorded, found.ID)...))
+	digest := cmp.Or(append(recorded, found.ID)...)
+	failure := f.askRegistry(ctx, d, digest)
 	if !isRefusal(failure) {
 		return false, nil
 	}
@@ -244,7 +252,7 @@ func (f imageFinder) checkUpdates(ctx context.Context, d plan.Desired, found *en
 		}
 	}
 	if isPulled {
-		f.refuseWithoutUpdates(d, failure)
+		f.refuseWithoutUpdates(ctx, d, digest, failure)
 	}
 	return isPulled, nil
 }
@@ -268,7 +276,7 @@ func (f imageFinder) findPinned(ctx context.Context, d plan.Desired, found *engi
 	image := inDocker(found)
 	image.pinned, image.lacksUpdates = d.Spec.ImageDigest, isRefusal(failure)
 	if image.lacksUpdates {
-		f.refuseWithoutUpdates(d, failure)
+		f.refuseWithoutUpdates(ctx, d, digest, failure)
 	}
 	return image
 }

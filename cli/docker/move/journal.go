@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/firewall"
 	"colloid.net/internal/movejournal"
 )
 
@@ -26,6 +27,8 @@ type journal struct {
 	Containers []stoppedContainer `json:"containers,omitempty"`
 	// Neighbours is like Containers for those that stop with the set. One member has them all.
 	Neighbours []stoppedContainer `json:"neighbours,omitempty"`
+	// Opened has the firewall's rules that the attempts have added for the set's ports.
+	Opened []firewall.Opening `json:"opened,omitempty"`
 
 	NeedsEdge    bool     `json:"needs_edge,omitempty"`
 	Placeholders []string `json:"placeholders,omitempty"`
@@ -173,6 +176,8 @@ func (h *hostJournal) returnToDocker(ctx context.Context, docker *engine.Client,
 	var failures []error
 	for _, j := range set {
 		failures = append(failures, hostsetup.Remove(ctx, h.app, j.Project))
+		closePorts(ctx, h.app, j.Opened)
+		j.Opened = nil
 	}
 
 	present, err := docker.Containers(ctx)

@@ -50,8 +50,8 @@ func (m *Move) checkDirectories(ctx context.Context, s *client.Session, p *propo
 	}
 
 	// Docker's containers may have been stopped since an earlier attempt, which has passed this check.
-	if m.stage == stageUnmoved {
-		refusals = append(refusals, live.CheckBackups(ctx, s, m.directories)...)
+	if m.stage == stageUnmoved && !m.Attaches {
+		refusals = append(refusals, live.CheckFirstAttach(ctx, s, m.directories)...)
 	}
 	return refusals, nil
 }

@@ -19,11 +19,17 @@ import (
 // settingsExtensions are those of the files that servers hardly ever write, although many projects mount them without :ro.
 var settingsExtensions = []string{".conf", ".cnf", ".ini"}
 
-// checkWritableFiles refuses the single files that a service may write under Docker. Their copies are read-only.
+// checkWritableFiles refuses the files and directories that a service may write under Docker. Their copies are read-only.
 func (s *survey) checkWritableFiles() {
 	for _, f := range s.project.WritableFiles {
 		if s.isUnwrittenSettings(f) {
 			s.warn("%s can no longer write to %s", f.Service, f.Name)
+			continue
+		}
+		if f.IsDirectory {
+			s.refuseUntil(accept.ReadOnlyFile, resolve(f.Source), "%s may write to the directory %s, which would become read-only\n"+
+				"  If the service only reads there, add :ro to the mount. Otherwise, also mount each subdirectory that has data, such as ./data.",
+				f.Service, f.Name)
 			continue
 		}
 
@@ -36,7 +42,7 @@ func (s *survey) checkWritableFiles() {
 // isUnwrittenSettings reports whether a file has settings, and is older than each container of its service.
 func (s *survey) isUnwrittenSettings(f compose.WritableFile) bool {
 	info, err := os.Stat(f.Source)
-	if err != nil || !slices.Contains(settingsExtensions, filepath.Ext(f.Source)) {
+	if err != nil || f.IsDirectory || !slices.Contains(settingsExtensions, filepath.Ext(f.Source)) {
 		return false
 	}
 

@@ -40,6 +40,7 @@ func (set *Set) Run(ctx context.Context, s *client.Session, flags deploy.Flags) 
 
 	surviveSession()
 	if err := set.prepare(ctx, s, goal, &p); err != nil {
+		closePorts(ctx, set.app, set.opened)
 		return set.withUnfinished(err)
 	}
 	if err := set.takeOver(ctx, s, p, d); err != nil {
@@ -101,8 +102,14 @@ func (set *Set) review(ctx context.Context, s *client.Session, goal plan.Goal, d
 	if err != nil {
 		return p, err
 	}
-	for _, line := range p.change.Remarks(d.Verbose) {
-		set.app.Talk("%s", line)
+
+	// A script's log gets all of the plan, and an operator who has to answer gets one screen.
+	willAsk := set.app.IsInteractive() && set.first().Confirmed == "" && !d.DryRun
+	p.isWhole = d.Verbose || !willAsk
+	if p.isWhole {
+		for _, line := range p.change.Remarks(d.Verbose) {
+			set.app.Talk("%s", line)
+		}
 	}
 
 	if d.DryRun {
@@ -122,6 +129,9 @@ func (set *Set) review(ctx context.Context, s *client.Session, goal plan.Goal, d
 
 // prepare takes the steps that do not disturb Docker, and then completes the plan.
 func (set *Set) prepare(ctx context.Context, s *client.Session, goal plan.Goal, p *setProposal) error {
+	if err := set.app.TakeSteps(ctx); err != nil {
+		return exit.WithLine(exit.Reasons(err), "nothing was moved")
+	}
 	if len(p.policy) > 0 {
 		if err := set.app.Run(ctx, append([]string{"cluster", "policy", "add", "--yes", "runnerd"}, p.policy...)...); err != nil {
 			return exit.WithLine(exit.Wrap("change host policy", err), "nothing was moved\n"+
@@ -152,6 +162,7 @@ func (set *Set) takeOver(ctx context.Context, s *client.Session, p setProposal, 
 
 	steps := p.change.Steps
 	if err := set.begin(s, p.change); err != nil {
+		closePorts(ctx, set.app, set.opened)
 		return set.withUnfinished(err)
 	}
 	if err := set.copyData(ctx, s, steps, d); err != nil {
@@ -212,7 +223,7 @@ func (set *Set) copyData(ctx context.Context, s *client.Session, steps []*plan.S
 
 // entry returns the project's entry in this host's list.
 func (m *Move) entry() movedlist.Project {
-	p := movedlist.Project{Name: m.Project.Spelling, Directory: m.journal.Directory, Engine: m.docker.Address, Containers: m.survey.names()}
+	p := movedlist.Project{Name: m.Project.Spelling, Directory: m.Project.Model().WorkingDir, Engine: m.docker.Address, Containers: m.survey.names()}
 	p.Sources = m.listedSources()
 	p.LeftBehind = m.set.leftBehind()
 	p.NoteNetworks(m.Project.DockerNetworks(), m.survey.others)

@@ -2,8 +2,11 @@ package move
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
@@ -62,6 +65,8 @@ func (set *Set) refuseNeighbours() (refusals []accept.Refusal) {
 		if at := slices.IndexFunc(n.containers, func(c engine.Container) bool { return c.HostConfig.AutoRemove }); at >= 0 {
 			refusals = append(refusals, accept.Refusal{Cause: n.tie + ", but a stop would delete the container " + n.containers[at].Name,
 				Remedy: disconnect + "Wait for that container, or stop it."})
+		} else if n.obstacle != nil && set.couldMove(n) {
+			refusals = append(refusals, accept.Refusal{Cause: n.tie + ", but " + n.name + " cannot move yet:" + detailsOf(n.obstacle)})
 		} else if n.obstacle != nil {
 			refusals = append(refusals, accept.Refusal{
 				Kind: accept.Stop, Object: n.name,
@@ -71,6 +76,24 @@ func (set *Set) refuseNeighbours() (refusals []accept.Refusal) {
 		}
 	}
 	return refusals
+}
+
+// couldMove reports whether a neighbour's obstacle has a remedy of its own. The move then offers no stop, which would take that
+// neighbour down for good, and with a proxy all the sites behind it.
+func (set *Set) couldMove(n neighbour) bool {
+	files := originOf(n.containers).Files
+	hasFiles := len(files) > 0 && !slices.ContainsFunc(files, func(path string) bool {
+		_, err := os.Stat(path)
+		return errors.Is(err, fs.ErrNotExist)
+	})
+	isTiedToDocker := slices.ContainsFunc(n.containers, set.hasSocket) || errors.Is(n.obstacle, errMovedAlready)
+	return n.isProject && hasFiles && !isTiedToDocker
+}
+
+// hasSocket reports whether a container mounts Docker's socket.
+func (set *Set) hasSocket(c engine.Container) bool {
+	socket := resolve(strings.TrimPrefix(set.docker.Address, "unix://"))
+	return slices.ContainsFunc(c.Mounts, func(m engine.Mount) bool { return m.Type == "bind" && workload.IsWithin(socket, resolve(m.Source)) })
 }
 
 // checkUnrouted refuses to stop a proxy if nothing would serve its sites afterwards.
@@ -158,10 +181,8 @@ func (set *Set) describeNeighbours() (lines []string) {
 	}
 
 	first := set.first().survey
-	socket := resolve(strings.TrimPrefix(set.docker.Address, "unix://"))
-	hasSocket := func(m engine.Mount) bool { return m.Type == "bind" && workload.IsWithin(socket, resolve(m.Source)) }
 	for _, c := range first.others {
-		if isActive(c) && !first.isInSet(c) && slices.ContainsFunc(c.Mounts, hasSocket) {
+		if isActive(c) && !first.isInSet(c) && set.hasSocket(c) {
 			lines = append(lines, "the container "+c.Name+" has Docker's socket, where it will no longer see "+set.String())
 		}
 	}

@@ -74,6 +74,7 @@ func (set *Set) open(name string, o origin) (*Move, error) {
 	}
 
 	r.EnvFiles, r.Confirmed, r.LinkDocker = o.EnvFiles, first.Confirmed, first.LinkDocker
+	r.Attaches = first.Attaches
 	m := set.newMove(r)
 	m.host = first.host
 	return m, nil

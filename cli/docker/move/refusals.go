@@ -15,6 +15,8 @@ import (
 
 // Kinds are the refusals of a move that an operator may lift.
 var Kinds = []accept.Kind{
+	accept.Cron,
+	accept.DockerNetwork,
 	accept.DockerUser,
 	accept.Firewall,
 	accept.NoUpdates,
@@ -96,9 +98,21 @@ func (set *Set) runChecks(ctx context.Context, s *client.Session, goal plan.Goal
 		return refusals, err
 	}
 
+	closed, err := set.checkFirewall(ctx)
+	refusals = slices.Concat(refusals, unforced, closed)
+	if err != nil {
+		return refusals, err
+	}
+
+	jobs, err := set.checkCron(ctx)
+	refusals = append(refusals, jobs...)
+	if err != nil {
+		return refusals, err
+	}
+
 	set.proposePolicy(ctx, s, p)
 	shortage, err := set.checkSpace(ctx, s, p, d)
-	return slices.Concat(refusals, unforced, shortage), err
+	return append(refusals, shortage...), err
 }
 
 // gathered returns the refusals that need no plan, and some more of each member.

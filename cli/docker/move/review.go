@@ -28,6 +28,8 @@ type setProposal struct {
 	change *deploy.Change
 	space  volumes.Space
 	policy []string // the statements to add to runnerd's policy
+
+	isWhole bool // the operator sees all of the plan, and not its summary
 }
 
 // proposal is like setProposal for one project.
@@ -130,6 +132,10 @@ func (set *Set) show(ctx context.Context, p setProposal) error {
 		set.app.Talk("Docker has the projects %s on this host, and they share networks. This is the plan to move them together:", set)
 		first.section("Compose files:", set.describeFiles())
 	}
+	if !p.isWhole {
+		set.showSummary(p, outside)
+		return nil
+	}
 
 	first.section("Data, of which Docker keeps its copy:", append(set.lines((*Move).describeData), describeSpace(p.space)...))
 	first.section("Images that are sent from Docker:", set.lines((*Move).describeImages))
@@ -156,12 +162,10 @@ func (m *Move) section(title string, lines []string) {
 		m.app.Talk("%s", title)
 	}
 	for _, line := range lines {
-		first, details, _ := strings.Cut(line, output.Detail)
+		first, details := cmdline.SplitRemedy(line)
 		m.app.Talk("  %s", first)
-		for detail := range strings.SplitSeq(details, output.Detail) {
-			if detail != "" {
-				m.app.Talk("    %s", detail)
-			}
+		for detail := range strings.Lines(details) {
+			m.app.Talk("    %s", strings.TrimSuffix(detail, "\n"))
 		}
 	}
 }
@@ -243,14 +247,20 @@ func changedFiles(c engine.Container, diff string) (files []string) {
 	return files
 }
 
-func (set *Set) describeStopped() (lines []string) {
+// stoppedNames returns the containers that do not run, although their services will.
+func (set *Set) stoppedNames() (names []string) {
 	for _, m := range set.members {
 		for _, c := range m.survey.own {
 			if d := m.survey.workloadOf(c); !c.State.Running && d.Spec.Replicas > 0 {
-				lines = append(lines, c.Name)
+				names = append(names, c.Name)
 			}
 		}
 	}
+	return names
+}
+
+func (set *Set) describeStopped() []string {
+	lines := set.stoppedNames()
 	if len(lines) > 0 {
 		lines = append(lines, "To leave one out, remove its container, and give its service a profile.")
 	}
@@ -273,9 +283,11 @@ func (set *Set) describeHost(p setProposal) (lines []string) {
 	return append(lines, "take the containers' names with placeholders, so that Docker cannot start a project on its old data")
 }
 
+const describeEdge = "turn on the edge, which serves the ingress lines on ports 80 and 443"
+
 func (m *Move) describeHost(p proposal) (lines []string) {
 	if p.needsEdge {
-		lines = append(lines, "turn on the edge, which serves the ingress lines on ports 80 and 443")
+		lines = append(lines, describeEdge)
 	}
 	lines = append(lines, hostsetup.DescribeKeys(m.app, specsOf(p.change.Steps))...)
 	if links := movedlist.PlanLinks(m.app.Variable); p.links {
@@ -286,17 +298,24 @@ func (m *Move) describeHost(p proposal) (lines []string) {
 	return append(lines, directories...)
 }
 
-func (set *Set) describeLosses(p setProposal) (lines []string) {
+func (set *Set) describeLosses(p setProposal) []string {
+	describe := func(m *Move) []string {
+		_, lines := live.Describe(m.directories)
+		return append(lines, m.describeOwnLosses()...)
+	}
+	return append(set.describeOutage(p), merge(set, describe, func(line, prefix string) string { return prefix + line })...)
+}
+
+// describeOutage says for how long the projects are down, and what happens to their neighbours.
+func (set *Set) describeOutage(p setProposal) (lines []string) {
 	if set.isRunning() {
 		lines = append(lines, set.choose("the project is ", "the projects are ")+describeDowntime(p.space.LastPass))
 	}
-
-	own := merge(set, (*Move).describeLosses, func(line, prefix string) string { return prefix + line })
-	return slices.Concat(lines, set.describeNeighbours(), own)
+	return append(lines, set.describeNeighbours()...)
 }
 
-func (m *Move) describeLosses() (lines []string) {
-	_, lines = live.Describe(m.directories)
+// describeOwnLosses returns what stops working, apart from the project's directories.
+func (m *Move) describeOwnLosses() (lines []string) {
 	lines = append(lines, "connections from the services to programs on this host, such as a database or a mail server, unless their port is allowed\n"+
 		"  To allow one, run `colloid cluster policy add runnerd 'allow_host_port PORT'`.")
 	if others := hostsetup.AccountsWithoutKeys(m.app); len(others) > 0 {

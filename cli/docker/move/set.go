@@ -9,6 +9,7 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/firewall"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 )
@@ -22,6 +23,9 @@ type Set struct {
 	members    []*Move     // the first is the command's own project
 	neighbours []neighbour // those that stop with the set
 	stage      stage       // of the first member
+
+	logins map[string]*registryLogin // by registry
+	opened []firewall.Opening        // the rules that this command has added
 
 	journals   *hostJournal
 	attempt    plan.Move

@@ -3,22 +3,20 @@ package units
 import (
 	"cmp"
 	"io"
-	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/mattn/go-shellwords"
 	"github.com/spf13/pflag"
 
 	"colloid.net/cli/filetree"
 )
 
-// Call is a command line of Docker Compose in a unit.
+// Call is a command line of Docker Compose in a unit, or of Docker or Compose in a cron job.
 type Call struct {
 	Setting   string // such as ExecStart
 	Script    string // the file that has the line, or "" for the unit itself
+	Line      int    // in that file, from 1
 	IsWrapped bool   // a shell or another program runs it
 	// Login is the program, such as sudo, that runs it without the variable by which the link knows a unit's call, or "".
 	Login string
@@ -26,145 +24,11 @@ type Call struct {
 	MayFail bool
 
 	Words     []string // beginning with docker or docker-compose, as the unit names it
-	Command   string   // such as up
+	Command   string   // such as up; "" unless it is a call of Compose
 	Arguments []string // the words after the command
 
 	project   string // "" unless a flag or a variable names it
 	directory string // the project's
-}
-
-// shell follows a unit's command far enough to find its calls of Docker Compose. It runs nothing, and takes every branch.
-type shell struct {
-	setting   string
-	mayFail   bool
-	login     string // of the command that has started the script
-	script    string
-	depth     int // of scripts
-	directory string
-	variables map[string]string
-	commands  int // those that it has seen
-}
-
-const (
-	scriptDepthMax = 2
-	scriptSizeMax  = 64 << 10
-)
-
-func (s *shell) calls(text string) (all []Call) {
-	parser := shellwords.Parser{ParseEnv: true, ParseComment: true, Getenv: func(name string) string { return s.variables[name] }}
-	for line := range strings.Lines(strings.ReplaceAll(text, "\\\n", "")) {
-		for {
-			words, err := parser.Parse(line)
-			if err != nil {
-				break
-			}
-
-			// The parser stops at an operator, such as && or a redirection.
-			isLast := parser.Position < 0
-			all = append(all, s.run(words, isLast)...)
-			if isLast {
-				break
-			}
-			line = string([]rune(line)[parser.Position+1:])
-		}
-	}
-	return all
-}
-
-// wrappers are the words after which another command follows.
-var wrappers = strings.Fields("sh bash dash zsh env exec export sudo nohup if then else do while until")
-
-// logins are the programs that give their command a new environment.
-var logins = []string{"sudo", "doas", "su"}
-
-// loginIn returns the first of logins among some words, or "".
-func loginIn(words []string) string {
-	for _, word := range words {
-		if name := filepath.Base(word); slices.Contains(logins, name) {
-			return name
-		}
-	}
-	return ""
-}
-
-func (s *shell) run(words []string, isLast bool) []Call {
-	all := words
-	s.commands++
-	isBare := s.commands == 1 && isLast && s.script == ""
-
-	for ; len(words) > 0; words, isBare = words[1:], false {
-		name, value, isAssignment := strings.Cut(words[0], "=")
-		if isAssignment {
-			s.variables[name] = value
-		} else if !strings.HasPrefix(name, "-") && !slices.Contains(wrappers, filepath.Base(name)) {
-			break
-		}
-	}
-
-	at := slices.IndexFunc(words, func(word string) bool {
-		return filepath.Base(word) == "docker" || filepath.Base(word) == "docker-compose"
-	})
-	switch {
-	case len(words) == 0 || words[0] == "echo" || words[0] == "printf":
-		return nil
-	case words[0] == "cd":
-		s.directory = s.resolve(words[len(words)-1])
-		return nil
-	case at < 0:
-		return s.follow(words[0], loginIn(all[:len(all)-len(words)]))
-	}
-
-	c, isCompose := s.parseCall(words[at:])
-	if !isCompose {
-		return nil
-	}
-
-	c.IsWrapped = !isBare || at > 0
-	c.Login = cmp.Or(s.login, loginIn(all[:len(all)-len(c.Words)]))
-	return []Call{c}
-}
-
-// resolve returns an absolute path. Where a script computes a directory, that is nearly always its own.
-func (s *shell) resolve(path string) string {
-	if _, rest, isComputed := strings.Cut(path, "$("); isComputed && s.script != "" {
-		return filepath.Join(filepath.Dir(s.script), rest[strings.LastIndexByte(rest, ')')+1:])
-	}
-	if filepath.IsAbs(path) {
-		return path
-	}
-	return filepath.Join(s.directory, path)
-}
-
-// follow returns the calls in a program, if that is a script.
-func (s *shell) follow(program, login string) []Call {
-	if s.depth >= scriptDepthMax {
-		return nil
-	}
-
-	path := s.resolve(program)
-	text := readText(path)
-	if text == "" {
-		return nil
-	}
-
-	inner := shell{setting: s.setting, script: path, depth: s.depth + 1, directory: s.directory, variables: maps.Clone(s.variables)}
-	inner.login = cmp.Or(s.login, login)
-	return inner.calls(text)
-}
-
-// readText returns the content of a small text file, and "" for anything else.
-func readText(path string) string {
-	info, err := os.Stat(path)
-	isRegular := err == nil && info.Mode().IsRegular()
-	if !isRegular || info.Size() == 0 || info.Size() > scriptSizeMax {
-		return ""
-	}
-
-	text, err := os.ReadFile(path)
-	if err != nil || slices.Contains(text, 0) {
-		return ""
-	}
-	return string(text)
 }
 
 // parseCall reads a command line of docker or docker-compose.
@@ -192,7 +56,7 @@ func (s *shell) parseCall(words []string) (c Call, isCompose bool) {
 	}
 
 	return Call{
-		Setting: s.setting, MayFail: s.mayFail, Script: s.script, Words: words, Command: flags.Arg(0), Arguments: flags.Args()[1:],
+		Setting: s.setting, MayFail: s.mayFail, Script: s.script, Line: s.line, Words: words, Command: flags.Arg(0), Arguments: flags.Args()[1:],
 		project: cmp.Or(project, s.variables["COMPOSE_PROJECT_NAME"]), directory: s.resolve(directory),
 	}, true
 }
@@ -216,8 +80,8 @@ func parseFlags(words []string) *pflag.FlagSet {
 	return set
 }
 
-// selects reports whether the call is for the project with a name and a directory.
-func (c Call) selects(project, directory string) bool {
+// Selects reports whether the call is for the project with a name and a directory.
+func (c Call) Selects(project, directory string) bool {
 	if c.project != "" {
 		return c.project == project
 	}

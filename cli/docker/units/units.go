@@ -100,7 +100,7 @@ func (p properties) unit() Unit {
 			if match := commandLine.FindStringSubmatch(value); match != nil {
 				s := shell{setting: setting, directory: u.Directory, variables: maps.Clone(variables)}
 				s.mayFail = strings.Contains(value, " ; ignore_errors=yes ; ")
-				u.Calls = append(u.Calls, s.calls(match[1])...)
+				u.Calls = append(u.Calls, s.calls(match[1], 1)...)
 			}
 		}
 	}
@@ -119,14 +119,14 @@ func (p properties) variables() map[string]string {
 	s := shell{variables: variables, depth: scriptDepthMax}
 	for _, file := range p["EnvironmentFiles"] {
 		path, _, _ := strings.Cut(file, " (ignore_errors=")
-		s.calls(readText(path)) // such a file is a script of assignments
+		s.calls(readText(path), 1) // such a file is a script of assignments
 	}
 	return variables
 }
 
 // In returns the unit with only its calls for one project.
 func (u Unit) In(project, directory string) Unit {
-	u.Calls = slices.DeleteFunc(slices.Clone(u.Calls), func(c Call) bool { return !c.selects(project, directory) })
+	u.Calls = slices.DeleteFunc(slices.Clone(u.Calls), func(c Call) bool { return !c.Selects(project, directory) })
 	return u
 }
 

@@ -342,3 +342,27 @@ func TestMoveOfAnEarlierVersionIsAbandonedOrFinished(t *testing.T) {
 		}
 	}
 }
+
+func TestNoStopIsOfferedForANeighbourThatCouldMove(t *testing.T) {
+	d := newDockerServer(t)
+	d.project("proxy", "volumes: ['/srv/undecided:/data']", nil, "front")
+
+	r := d.in("shop", "up", "--from-docker=shop,proxy")
+	r.ExpectError(t, exit.Usage, "proxy cannot move yet", "x-colloid: {replicate:")
+	if strings.Contains(r.Errors, "--accept stop") {
+		t.Errorf("the advice would take the proxy down:\n%s", r.Errors)
+	}
+}
+
+func TestNewProjectIsRefusedANetworkOfDocker(t *testing.T) {
+	d := newDockerServer(t)
+	if err := os.Remove(filepath.Join(d.directory, "containers/shop")); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, flag := range []string{"--yes", "--start-empty"} {
+		d.in("shop", "up", "--wait=false", flag).ExpectError(t, exit.Usage, "network front on this host: proxy-web-1", "--accept docker-network=front")
+	}
+	d.in("shop", "up", "--wait=false", "--accept", "docker-network=front").ExpectError(t, exit.OK)
+	d.in("shop", "up", "--wait=false").ExpectError(t, exit.OK)
+}

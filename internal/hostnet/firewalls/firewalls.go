@@ -19,6 +19,8 @@ type Firewall struct {
 	open string
 	// openIPv4 is like open for IPv4 alone. Its arguments are a port or a range, and a protocol.
 	openIPv4 string
+	// closeIPv4 removes the rule of openIPv4.
+	closeIPv4 string
 	// rangeSign stands between the ends of a range of ports.
 	rangeSign string
 	// sign is the name of one of its chains or tables.
@@ -41,12 +43,14 @@ var (
 	UFW = Firewall{
 		Name: "ufw", sign: "ufw-user-forward", open: "ufw allow %s",
 		openIPv4: "ufw allow from 0.0.0.0/0 to any port %s proto %s", rangeSign: ":",
-		Allow: "ufw allow in on colloid+; ufw allow out on colloid+; ufw route allow in on colloid+; ufw route allow out on colloid+",
+		closeIPv4: "ufw delete allow from 0.0.0.0/0 to any port %s proto %s",
+		Allow:     "ufw allow in on colloid+; ufw allow out on colloid+; ufw route allow in on colloid+; ufw route allow out on colloid+",
 	}
 	Firewalld = Firewall{
 		Name: "firewalld", sign: "firewalld", open: "firewall-cmd --permanent --add-port=%s; firewall-cmd --reload",
 		openIPv4: "firewall-cmd --permanent --add-rich-rule='rule family=ipv4 port port=%s protocol=%s accept'; firewall-cmd --reload", rangeSign: "-",
-		Allow: "firewall-cmd --permanent --zone=trusted --add-interface=colloid+; firewall-cmd --reload",
+		closeIPv4: "firewall-cmd --permanent --remove-rich-rule='rule family=ipv4 port port=%s protocol=%s accept'; firewall-cmd --reload",
+		Allow:     "firewall-cmd --permanent --zone=trusted --add-interface=colloid+; firewall-cmd --reload",
 	}
 )
 
@@ -73,11 +77,20 @@ func ExemptContainers(chain, hook string) (commands []string) {
 
 // OpenIPv4 returns the commands that open a range of ports to all IPv4 clients. f is UFW or Firewalld.
 func (f Firewall) OpenIPv4(first, last uint16, protocol string) string {
-	ports := fmt.Sprint(first)
-	if last != first {
-		ports += fmt.Sprint(f.rangeSign, last)
+	return fmt.Sprintf(f.openIPv4, f.Range(first, last), protocol)
+}
+
+// CloseIPv4 returns the commands that undo those of OpenIPv4.
+func (f Firewall) CloseIPv4(first, last uint16, protocol string) string {
+	return fmt.Sprintf(f.closeIPv4, f.Range(first, last), protocol)
+}
+
+// Range returns a port or a range as the program writes it.
+func (f Firewall) Range(first, last uint16) string {
+	if last == first {
+		return fmt.Sprint(first)
 	}
-	return fmt.Sprintf(f.openIPv4, ports, protocol)
+	return fmt.Sprint(first, f.rangeSign, last)
 }
 
 // OpenPort returns the commands with which these firewalls open a port such as 80/tcp, or "" if none of them can.
