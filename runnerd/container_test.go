@@ -405,3 +405,17 @@ func TestShutdownSignalsOnceMeshdConfirms(t *testing.T) {
 	testenv.Eventually(t, "the signal", func() bool { return strings.Contains(c.log(id), "signalled") })
 	client.Stop(id, 0)
 }
+
+// A move gives an image a digest that no registry knows, and the host that has it may be dead.
+func TestMovedImageComesFromItsRegistry(t *testing.T) {
+	testenv.Full(t)
+	b := &editedBox{containers: newContainers(t, "allow_unlimited true")}
+	b.daemon = b.containers.daemon(0)
+	b.release = b.spec(v1.Config{Entrypoint: []string{"sleep", "1000"}, StopSignal: "SIGKILL"})
+	b.release.MovedImage = workload.MovedImage{Digest: [32]byte{1}, RegistryDigest: b.release.ImageDigest}
+	b.release.ImageDigest, b.release.EnvironmentDigest = b.release.MovedImage.Digest, digestOf(t, certbotFiles(1))
+
+	b.run()
+	b.deliver(b.start(certbotFiles(1)))
+	b.expect("/app.conf", "v1\n")
+}

@@ -20,6 +20,9 @@ const editRetry = 10 * time.Second
 type runFiles struct {
 	edit       uint64 // workload.Spec.EditID
 	takesEdits bool   // false if an earlier version has started the run
+	// rewritesExecutables is false for a run of format 3, whose monitor takes each file with an execute bit for a program.
+	rewritesExecutables bool
+	programs            oldPrograms
 	// isInDoubt is set if an update may have been interrupted, so that the files may be those of no edit.
 	isInDoubt  bool
 	isUpdating bool
@@ -46,9 +49,12 @@ func (s *Supervisor) edit(from *session, i *instance, m *runnerpb.Start) {
 	}
 
 	s.audit.Record(from.Source(), action, fmt.Sprintf("allowed: files %x", i.spec.EnvironmentDigest[:8]))
+	hadEnvironment := i.supplied != nil
+	if hadEnvironment {
+		i.files.noteEdit(i.supplied.Files, edited.supplied.Files)
+	}
 	s.write(i)
 
-	hadEnvironment := i.supplied != nil
 	i.supplied, i.files.failure = edited.supplied, ""
 	if !hadEnvironment {
 		s.resume(i)
@@ -163,6 +169,7 @@ func (i *instance) describeFiles(m *runnerpb.Instance) {
 	switch {
 	case i.phase == phaseRunning:
 		m.Edit, m.TakesNoEdits = i.files.edit, !i.files.takesEdits
+		m.OldProgram = backend.Shorten(i.files.programs.first())
 	case i.phase == phaseLaunching && i.cancel != nil: // launchNow has chosen its files
 		m.Edit = i.files.edit
 	case i.spec != nil:

@@ -37,14 +37,14 @@ func certbotFiles(version int) *workload.Environment {
 	text := fmt.Appendf(nil, "v%d\n", version)
 	const directory, link = workload.ModeDirectory | 0o755, workload.ModeLink | 0o777
 	return &workload.Environment{Variables: []workload.Variable{{Name: "A", Value: "signed"}}, Files: []workload.File{
-		{Path: "/app.conf", Mode: 0o444, Content: text},
+		{Path: "/app.conf", Mode: 0o555, Content: text},
 		{Path: "/le", Mode: directory},
 		{Path: "/le/archive", Mode: directory},
 		{Path: fmt.Sprintf("/le/archive/key%d.pem", version), Mode: 0o400, Content: text, Owner: "app"},
 		{Path: "/le/live", Mode: directory},
 		{Path: "/le/live/key.pem", Mode: link, Content: fmt.Appendf(nil, "../archive/key%d.pem", version)},
 		{Path: "/le/options", Mode: 0o444, Content: []byte("same")},
-		{Path: "/run.sh", Mode: 0o555, Content: text},
+		{Path: "/run.sh", Mode: 0o555, Content: append([]byte("#!"), text...)},
 	}}
 }
 
@@ -148,7 +148,7 @@ func TestEditReachesTheRunningContainer(t *testing.T) {
 	b.expect("/app.conf", "v2\n")
 	b.expect("/le/live/key.pem", "v2\n")
 	b.expect("/le/archive/key1.pem", "")
-	b.expect("/run.sh", "v1\n")
+	b.expect("/run.sh", "#!v1\n")
 	if key := b.stat("/le/archive/key2.pem"); key.Uid != owner || key.Mode&0o777 != 0o400 {
 		t.Errorf("the new key has owner %d and mode %o", key.Uid, key.Mode)
 	}
@@ -174,7 +174,7 @@ func TestEditReachesTheRunningContainer(t *testing.T) {
 
 	_ = process.Signal(unix.SIGKILL)
 	b.await("the next run", func(i *runnerpb.Instance) bool { return i.State == ready && i.Restarts == 1 })
-	b.expect("/run.sh", "v3\n")
+	b.expect("/run.sh", "#!v3\n")
 
 	b.deliver(b.start(certbotFiles(1)))
 	b.expect("/le/live/key.pem", "v1\n")
@@ -205,6 +205,37 @@ func TestContainerOfAnEarlierVersionTakesEditsAfterARestart(t *testing.T) {
 	_ = processOf(b.client.Instance(b.id)).Signal(unix.SIGKILL)
 	b.await("the next run", func(i *runnerpb.Instance) bool { return i.State == ready && !i.TakesNoEdits && i.Edit != 0 })
 	b.expect("/app.conf", "v2\n")
+}
+
+func TestEditedScriptIsReportedUntilTheNextStart(t *testing.T) {
+	testenv.Full(t)
+	b := newEditedBox(t)
+	b.run()
+	reports := func(path string) func(*runnerpb.Instance) bool {
+		return func(i *runnerpb.Instance) bool { return i.State == ready && i.OldProgram == path }
+	}
+
+	b.deliver(b.start(certbotFiles(1)))
+	b.deliver(b.start(certbotFiles(2)))
+	b.await("the report", reports("/run.sh"))
+	b.expect("/app.conf", "v2\n")
+
+	b.deliver(b.start(certbotFiles(1)))
+	b.await("the old script to be current", reports(""))
+
+	b.deliver(b.start(certbotFiles(3)))
+	testenv.Eventually(t, "the saved state", func() bool {
+		text, _ := os.ReadFile(b.instanceFile(b.id, "state"))
+		return strings.Contains(string(text), "old_program")
+	})
+	b.daemon.Kill()
+	b.run()
+	b.deliver(b.start(certbotFiles(3)))
+	b.await("the report after a restart of runnerd", reports("/run.sh"))
+
+	_ = processOf(b.client.Instance(b.id)).Signal(unix.SIGKILL)
+	b.await("the next run", reports(""))
+	b.expect("/run.sh", "#!v3\n")
 }
 
 func TestCompromisedMeshdEditsOnlyAsSigned(t *testing.T) {

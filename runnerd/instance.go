@@ -158,6 +158,8 @@ func (i *instance) record() record.Record {
 	r.SetUint("oom_kills", uint64(i.oomKills))
 	r.SetUint("edit", i.files.edit)
 	r.Set("takes_edits", strconv.FormatBool(i.files.takesEdits))
+	r.Set("rewrites_executables", strconv.FormatBool(i.files.rewritesExecutables))
+	i.files.programs.save(r)
 	return r
 }
 
@@ -183,6 +185,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 		oomKills: uint32(r.Uint("oom_kills")), failures: uint32(r.Uint("failures")),
 		files: runFiles{edit: r.Uint("edit"), takesEdits: r.Get("takes_edits") == "true", isInDoubt: true},
 	}
+	i.files.rewritesExecutables, i.files.programs = r.Get("rewrites_executables") == "true", oldProgramsIn(r)
 
 	for _, text := range r["route_port"] {
 		port, _ := strconv.ParseUint(text, 10, 16) // checked below

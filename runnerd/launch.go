@@ -74,7 +74,7 @@ func (s *Supervisor) launchNow(i *instance) {
 		s.write(i)
 	}
 
-	i.files = runFiles{edit: i.spec.EditID(), takesEdits: true, isUpdating: i.files.isUpdating}
+	i.files = runFiles{edit: i.spec.EditID(), takesEdits: true, rewritesExecutables: true, isUpdating: i.files.isUpdating}
 	s.write(i)
 
 	job := s.newJob(i, permit)

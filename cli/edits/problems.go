@@ -27,6 +27,8 @@ func (w *sender) problem(r *reading) api.EditProblem {
 	switch {
 	case isOverLimit(r.err) || r.err == nil:
 		remedy = adviseOnLimit(r.Named)
+	case needsUp(r.err):
+		remedy = "Give this host the files that the service should have, and run `colloid up -d` as root in the project's directory."
 	case errors.Is(r.err, errMissing):
 		remedy = "Put it back. If this host no longer has the project's files, delete " + w.path(w.name(), suffixRecord) + "."
 	case remedy == "":

@@ -22,8 +22,7 @@ func Refresh(ctx context.Context, a *client.App, d *plan.Desired) (hasChanged bo
 
 		r := hostOf(a).look(&followed{Copy: c})
 		if errors.Is(r.err, fs.ErrPermission) && c.IsImported {
-			r.files, r.err = readAsRoot(ctx, a, c)
-			r.hash = Hash(c, r.files)
+			r.take(readAsRoot(ctx, a, c))
 		}
 		if r.isSent() {
 			continue
@@ -32,7 +31,8 @@ func Refresh(ctx context.Context, a *client.App, d *plan.Desired) (hasChanged bo
 		if err := r.replaceIn(d); err != nil {
 			return false, fmt.Errorf("read %s again: %w", c.Source, err)
 		}
-		d.Copies[i].Hash, hasChanged = r.hash, true
+		NoteFiles(&d.Copies[i], r.files)
+		hasChanged = true
 	}
 	return hasChanged, nil
 }
@@ -55,21 +55,16 @@ func (r *reading) replaceIn(d *plan.Desired) error {
 	if err != nil {
 		return err
 	}
-	if err := r.fit(r.FilesIn(environment)); err != nil {
+	stored := r.FilesIn(environment)
+	if err := r.fit(stored); err != nil {
 		return err
 	}
 
-	encoded, err := workload.EncodeEnvironment(r.putIn(environment))
+	changed := hashesOf(r.Copy, stored).differences(r.hashes)
+	slices.Sort(changed)
+	encoded, err := workload.EncodeEnvironment(r.putIn(environment, changed))
 	if err == nil {
 		d.Environment = encoded
 	}
 	return err
-}
-
-// putIn returns an environment with the files that were read in place of the copy's.
-func (r *reading) putIn(e *workload.Environment) *workload.Environment {
-	next := *e
-	next.Files = slices.DeleteFunc(slices.Clone(e.Files), func(f workload.File) bool { return r.Covers(f.Path) })
-	next.Files = append(next.Files, r.files...)
-	return &next
 }

@@ -15,6 +15,9 @@ const (
 	// restMin is how long a source must have stayed the same, so that no half-written file is sent. It is the interval of
 	// colloid-edits.timer, less its inaccuracy.
 	restMin = 25 * time.Second
+	// delayMax is how long a changed file waits for the others to rest, as a certificate does for its key. With the ticks before and after
+	// it, that makes five minutes.
+	delayMax = 4 * time.Minute
 	// alarmAfter is how long an edit may wait.
 	alarmAfter = 15 * time.Minute
 )
@@ -39,17 +42,13 @@ func Tick(ctx context.Context, a *client.App, now time.Time) error {
 }
 
 func (w *sender) tick(now time.Time) error {
-	var due []*reading
-	for _, r := range w.unsent() {
-		if r.WaitsSince.IsZero() || r.WaitsSince.After(now) {
-			r.WaitsSince = now
-		}
-		if r.hash != r.Seen || r.SeenAt.After(now) {
-			r.Seen, r.SeenAt = r.hash, now
-		}
-		if now.Sub(r.SeenAt) >= restMin {
-			due = append(due, r)
-		}
+	due, isRestless, longestRest := w.unsent(), false, time.Duration(0)
+	for _, r := range due {
+		longestRest = max(longestRest, r.watch(now))
+		isRestless = isRestless || len(r.restless) > 0
+	}
+	if isRestless && longestRest < delayMax {
+		due = nil
 	}
 
 	w.send(due)
@@ -59,12 +58,39 @@ func (w *sender) tick(now time.Time) error {
 		}
 	}
 
-	// Waiting does not help a source that is too large.
+	// Waiting does not help a source that is too large, or that only a deploy can send.
 	var problems []api.EditProblem
 	for _, r := range w.unsent() {
-		if now.Sub(r.WaitsSince) >= alarmAfter || isOverLimit(r.err) {
+		if now.Sub(r.WaitsSince) >= alarmAfter || isOverLimit(r.err) || needsUp(r.err) {
 			problems = append(problems, w.problem(r))
 		}
 	}
 	return w.note(problems)
+}
+
+// watch notes which of a source's changed files are still restless, and returns for how long the calmest has rested.
+func (r *reading) watch(now time.Time) (longestRest time.Duration) {
+	if r.WaitsSince.IsZero() || r.WaitsSince.After(now) {
+		r.WaitsSince = now
+	}
+
+	before := r.Waiting
+	r.Waiting, r.restless = map[string]sighting{}, map[string]bool{}
+	if r.err != nil {
+		return 0
+	}
+
+	for _, path := range r.hashes.differences(r.Files) {
+		seen, wasSeen := before[path]
+		if !wasSeen || seen.Hash != r.hashes[path] || seen.Since.After(now) {
+			seen = sighting{r.hashes[path], now}
+		}
+
+		r.Waiting[path] = seen
+		longestRest = max(longestRest, now.Sub(seen.Since))
+		if now.Sub(seen.Since) < restMin {
+			r.restless[path] = true
+		}
+	}
+	return longestRest
 }

@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/safepath"
 )
 
 // Builds read .git for the commit and its tags, so a context keeps it, as under Docker. But CI systems and some users store a
@@ -44,7 +46,7 @@ func findGitCredentials(root string) (map[string][]byte, error) {
 			return nil
 		}
 
-		text, err := os.ReadFile(path)
+		text, err := safepath.ReadRegular(path, settingsSizeMax)
 		clean := userInURL.ReplaceAll(secretSetting.ReplaceAll(text, nil), []byte("$1"))
 		if !bytes.Equal(clean, text) {
 			cleaned[path] = clean
@@ -57,12 +59,13 @@ func findGitCredentials(root string) (map[string][]byte, error) {
 // CopyWithoutCredentials returns a temporary copy of a build context, in which no git configuration has a credential. The
 // caller removes it. If the context has no credential, or is no directory of this machine, the result is "".
 func (p *Project) CopyWithoutCredentials(context string) (copied string, err error) {
-	root, err := Resolve(context)
+	root, _, err := safepath.Follow(context)
 	if err != nil {
 		return "", nil // the builder fetches it, or reports that it is missing
 	}
+	defer root.Close()
 
-	cleaned, err := findGitCredentials(root)
+	cleaned, err := findGitCredentials(root.Path)
 	if err != nil || len(cleaned) == 0 {
 		return "", err
 	}
@@ -78,7 +81,7 @@ func (p *Project) CopyWithoutCredentials(context string) (copied string, err err
 		strict.Private = append(strict.Private, path)
 	}
 
-	err = copyTree(root, copied, cleaned)
+	err = contextCopy{copied, cleaned}.addEntries(root, copied)
 	if err == nil {
 		err = strict.CheckContext(copied)
 	}
@@ -89,55 +92,66 @@ func (p *Project) CopyWithoutCredentials(context string) (copied string, err err
 	return copied, nil
 }
 
-// copyTree copies the directories, files and links below from into an empty directory. replaced has other contents for some.
-func copyTree(from, to string, replaced map[string][]byte) error {
-	return filepath.WalkDir(from, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || path == from {
+// contextCopy copies the directories, files and links of a build context.
+type contextCopy struct {
+	directory string            // which may lie in the context
+	replaced  map[string][]byte // other contents for some files
+}
+
+func (c contextCopy) addEntries(from *safepath.Handle, to string) error {
+	names, err := from.Names(0)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range names {
+		if err := c.add(from, name, filepath.Join(to, name)); err != nil {
 			return err
 		}
-		if path == to {
-			return fs.SkipDir
-		}
+	}
+	return nil
+}
 
-		info, err := entry.Info()
+func (c contextCopy) add(parent *safepath.Handle, name, target string) error {
+	h, err := parent.Child(name)
+	if err != nil {
+		return err
+	}
+	defer h.Close()
+
+	text, isReplaced := c.replaced[h.Path]
+	switch mode := h.Info.Mode(); {
+	case h.Path == c.directory:
+	case isReplaced:
+		return os.WriteFile(target, text, mode.Perm())
+	case mode.IsDir():
+		if err := os.Mkdir(target, 0o700); err != nil {
+			return err
+		}
+		return errors.Join(c.addEntries(h, target), os.Chmod(target, mode|0o700))
+	case mode.Type() == fs.ModeSymlink:
+		destination, err := h.Target()
 		if err != nil {
 			return err
 		}
-
-		target := filepath.Join(to, strings.TrimPrefix(path, from))
-		text, isReplaced := replaced[path]
-		switch {
-		case isReplaced:
-			return os.WriteFile(target, text, info.Mode().Perm())
-		case info.IsDir():
-			if err := os.Mkdir(target, 0o700); err != nil {
-				return err
-			}
-			return os.Chmod(target, info.Mode()|0o700)
-		case info.Mode().Type() == fs.ModeSymlink:
-			destination, err := os.Readlink(path)
-			if err != nil {
-				return err
-			}
-			return os.Symlink(destination, target)
-		case info.Mode().IsRegular():
-			return copyFile(path, target, info)
+		return os.Symlink(destination, target)
+	case mode.IsRegular():
+		if os.Link(filepath.Join(parent.Pinned(), name), target) == nil {
+			return nil
 		}
-		return nil // builders leave out sockets too
-	})
+		return copyFile(h, target)
+	}
+	return nil // builders leave out sockets too
 }
 
-func copyFile(from, to string, info fs.FileInfo) error {
-	if os.Link(from, to) == nil {
-		return nil
-	}
-
-	source, err := os.Open(from)
+func copyFile(from *safepath.Handle, to string) error {
+	source, err := from.Open()
 	if err != nil {
 		return err
 	}
 	defer source.Close()
 
+	info := from.Info
 	target, err := os.Create(to)
 	if err != nil {
 		return err

@@ -1,7 +1,6 @@
 package filetree
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,7 +9,10 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
+
+	"colloid.net/internal/safepath"
 )
 
 // Data is a directory that fills a volume. Unlike a mounted directory it may be large, so its files are read one by one.
@@ -21,20 +23,12 @@ type Data struct {
 	// Root is the directory or the single file, without links.
 	Root string
 
-	directory *os.Root
-	top       string      // the name of Root in directory: "." unless it is a single file
-	admitted  fs.FileInfo // of Root
-	omitted   fs.FileInfo // the checkout's .git, which is never a part of a directory that contains it; may be nil
+	top     *safepath.Handle // of Root
+	omitted fs.FileInfo      // the checkout's .git, which is never a part of a directory that contains it; may be nil
 
 	// parent is the directory of the last entry that was used, because the next one is usually in it too. It may be nil.
-	parent *openDirectory
-}
-
-// openDirectory is a directory of Data, in the two forms that different calls need.
-type openDirectory struct {
-	name string
-	root *os.Root
-	file *os.File
+	parent     *safepath.Handle
+	parentName string
 }
 
 // ErrChanged means that the files of Data are in use.
@@ -59,57 +53,22 @@ type Version [16]byte
 
 // IsGone reports whether an error means that a listed file has been removed or replaced.
 func IsGone(err error) bool {
-	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, ErrChanged)
-}
-
-// changedOr returns ErrChanged in place of an error that shows that a file of another type has taken a name. Only for a link that leads
-// outside does os.Root return no Errno.
-func changedOr(err error) error {
-	errno, isErrno := errors.AsType[syscall.Errno](err)
-	if !isErrno || slices.Contains([]syscall.Errno{syscall.ELOOP, syscall.EINVAL, syscall.ENXIO}, errno) {
-		return ErrChanged
-	}
-	return err
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, ErrChanged) || errors.Is(err, safepath.ErrReplaced)
 }
 
 type inode struct{ device, number uint64 }
 
-// dataOf returns the data in an open directory or file that the caller has admitted.
-func dataOf(file *os.File) (*Data, error) {
-	info, err := file.Stat()
-	if err != nil {
-		return nil, err
-	}
-
-	d := &Data{Root: file.Name(), top: ".", admitted: info}
-	directory := d.Root
-	if !info.IsDir() {
-		directory, d.top = filepath.Split(d.Root)
-	}
-
-	// An os.Root can only be opened by name, so Walk compares it with the admitted file. The dot keeps a pipe from being opened.
-	d.directory, err = os.OpenRoot(directory + string(filepath.Separator) + ".")
-	if err != nil {
-		return nil, err
-	}
-	return d, nil
-}
-
 // Info describes Root as it was when it was admitted.
-func (d *Data) Info() fs.FileInfo { return d.admitted }
+func (d *Data) Info() fs.FileInfo { return d.top.Info }
 
 // OpenData admits a directory of data.
 func (p *Project) OpenData(directory string) (*Data, error) {
-	file, err := p.open(directory)
+	h, _, err := p.Open(directory)
 	if err != nil {
 		return nil, err
 	}
-	defer file.Close()
 
-	d, err := dataOf(file)
-	if err != nil {
-		return nil, err
-	}
+	d := &Data{Root: h.Path, top: h}
 	ownRepository := filepath.Join(p.Root, ".git")
 	d.omitted, _ = os.Stat(ownRepository) // the project need not be a checkout
 
@@ -168,32 +127,30 @@ func (d *Data) walkAll(ignores func(error) bool, visit func(Entry) error) error 
 
 // RefuseKey returns an error if an entry holds a key of Colloid's, which must not be sent.
 func (d *Data) RefuseKey(e Entry) error {
-	return refuseKeyFrom(filepath.Join(d.Root, e.Name), e.Info, func() (*os.File, error) { return d.Open(e) })
+	if !mayBeKey(e.Info) {
+		return nil
+	}
+
+	h, err := d.find(e)
+	if err != nil {
+		return nil // it cannot be sent either
+	}
+	defer d.release(h)
+
+	return refuseKey(h)
 }
 
 // walk visits an entry and all below it. Unlike fs.WalkDir, it accepts names that are not UTF-8.
-func (d *Data) walk(name string, ignores func(error) bool, visit func(Entry) error) (err error) {
-	e := Entry{Name: name}
-	parent, base, err := d.parentOf(e)
+func (d *Data) walk(name string, ignores func(error) bool, visit func(Entry) error) error {
+	e, err := d.entryAt(name)
 	if err != nil {
 		return err
 	}
 
-	e.Info, err = parent.root.Lstat(base)
-	switch {
-	case err != nil:
-		return err
-	case name == "." && !os.SameFile(e.Info, d.admitted):
-		return ErrChanged
-	case name != "." && e.Info.IsDir() && os.SameFile(e.Info, d.omitted), e.Info.Mode().Type() == fs.ModeSocket:
+	isOmitted := name != "." && e.Info.IsDir() && os.SameFile(e.Info, d.omitted)
+	if isOmitted || e.Info.Mode().Type() == fs.ModeSocket {
 		return nil
-	case e.Info.Mode().Type() == fs.ModeSymlink:
-		e.Link, err = parent.root.Readlink(base)
-		if err != nil {
-			return changedOr(err)
-		}
 	}
-
 	if err := visit(e); err != nil || !e.Info.IsDir() {
 		return err
 	}
@@ -210,80 +167,137 @@ func (d *Data) walk(name string, ignores func(error) bool, visit func(Entry) err
 	return nil
 }
 
+func (d *Data) entryAt(name string) (e Entry, err error) {
+	e.Name = name
+	if name == "." {
+		e.Info, err = d.statTop()
+		return e, err
+	}
+
+	parent, base, err := d.parentOf(e)
+	if err != nil {
+		return e, err
+	}
+	e.Info, err = parent.StatChild(base)
+	if err != nil || e.Info.Mode().Type() != fs.ModeSymlink {
+		return e, err
+	}
+
+	link, err := d.find(e)
+	if err != nil {
+		return e, err
+	}
+	defer link.Close()
+
+	e.Info = link.Info
+	e.Link, err = link.Target()
+	return e, err
+}
+
+// statTop fails if a single file has been replaced, because a program may save its data in that way.
+func (d *Data) statTop() (fs.FileInfo, error) {
+	if d.top.Info.IsDir() {
+		return d.top.Stat()
+	}
+
+	info, err := os.Lstat(d.Root)
+	if err == nil && !os.SameFile(info, d.top.Info) {
+		return nil, ErrChanged
+	}
+	return info, err
+}
+
 func (d *Data) namesIn(e Entry) ([]string, error) {
-	directory, err := d.Open(e)
+	directory, err := d.find(e)
 	if err != nil {
 		return nil, err
 	}
-	defer directory.Close()
+	defer d.release(directory)
 
-	names, err := directory.Readdirnames(0)
-	slices.Sort(names)
-	return names, err
+	return directory.Names(0)
 }
 
-// pathOf returns the name of an entry in d.directory.
-func (d *Data) pathOf(e Entry) string { return filepath.Join(d.top, filepath.FromSlash(e.Name)) }
-
-// parentOf returns the directory of an entry, which stays open until the next call, and the entry's name in it.
-func (d *Data) parentOf(e Entry) (parent *openDirectory, base string, err error) {
-	name, base := filepath.Split(d.pathOf(e))
-	if d.parent != nil && d.parent.name == name {
+// parentOf returns the directory of an entry below the root, which stays open until the next call, and the entry's name in it.
+func (d *Data) parentOf(e Entry) (parent *safepath.Handle, base string, _ error) {
+	name, base := path.Split(e.Name)
+	if d.parent != nil && d.parentName == name {
 		return d.parent, base, nil
 	}
 	d.closeParent()
 
-	root, err := d.directory.OpenRoot(name + ".") // the dot keeps a pipe from being opened
-	if err != nil {
-		return nil, "", changedOr(err)
-	}
-	file, err := root.OpenFile(".", openFlags, 0)
-	if err != nil {
-		root.Close()
-		return nil, "", err
+	parent = d.top
+	for element := range strings.FieldsFuncSeq(name, func(r rune) bool { return r == '/' }) {
+		next, err := parent.Child(element)
+		d.release(parent)
+		if err != nil {
+			return nil, "", err
+		}
+		if !next.Info.IsDir() {
+			next.Close()
+			return nil, "", ErrChanged
+		}
+		parent = next
 	}
 
-	d.parent = &openDirectory{name, root, file}
-	return d.parent, base, nil
+	d.parent, d.parentName = parent, name
+	return parent, base, nil
 }
 
 func (d *Data) closeParent() {
 	if d.parent != nil {
-		d.parent.root.Close()
-		d.parent.file.Close()
+		d.release(d.parent)
 		d.parent = nil
 	}
 }
 
-// openFlags do not wait for a pipe that has taken the place of a file.
-const openFlags = os.O_RDONLY | syscall.O_NONBLOCK
+// release closes any handle but that of the root.
+func (d *Data) release(h *safepath.Handle) {
+	if h != d.top {
+		h.Close()
+	}
+}
 
-// Open opens a regular file or a directory that Walk has visited. It returns ErrChanged if another file has its name now.
-func (d *Data) Open(e Entry) (*os.File, error) {
+// find returns an entry that Walk has visited, or ErrChanged if another file has its name now. The caller releases the result.
+func (d *Data) find(e Entry) (*safepath.Handle, error) {
+	if e.Name == "." {
+		return d.top, nil
+	}
+
 	parent, base, err := d.parentOf(e)
 	if err != nil {
 		return nil, err
 	}
-
-	file, err := parent.root.OpenFile(base, openFlags, 0)
+	h, err := parent.Child(base)
 	if err != nil {
-		return nil, changedOr(err)
+		return nil, err
 	}
 
 	// A new file can get the inode number of a deleted one.
-	info, err := file.Stat()
-	if err != nil || !os.SameFile(info, e.Info) || info.Mode().Type() != e.Info.Mode().Type() {
-		file.Close()
-		return nil, cmp.Or(err, ErrChanged)
+	if !os.SameFile(h.Info, e.Info) || h.Info.Mode().Type() != e.Info.Mode().Type() {
+		h.Close()
+		return nil, ErrChanged
 	}
-	return file, nil
+	return h, nil
+}
+
+// Open opens a regular file or a directory that Walk has visited. It returns ErrChanged if another file has its name now.
+func (d *Data) Open(e Entry) (*os.File, error) {
+	h, err := d.find(e)
+	if err != nil {
+		return nil, err
+	}
+	defer d.release(h)
+
+	return h.Open()
 }
 
 // Attributes returns the extended attributes of an entry by name, including its ACLs. Outside Linux, it returns none.
 func (d *Data) Attributes(e Entry) (map[string]string, error) {
-	parent, base, err := d.parentOf(e)
+	h, err := d.find(e)
 	if err != nil {
 		return nil, err
 	}
-	return attributesOf(parent.file, base)
+	defer d.release(h)
+
+	return attributesOf(h)
 }

@@ -1,13 +1,13 @@
 // Package filetree reads the local files that a project names, and keeps it from those that are not its own.
+//
+// Another account or a container may be exchanging those files meanwhile. So each file is found once, as a [safepath.Handle], and all
+// checks and reads use that handle.
 package filetree
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
-	"os"
 	"path"
 	"path/filepath"
 	"runtime"
@@ -16,20 +16,6 @@ import (
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 )
-
-func read(source, target string, hidden []string) ([]workload.File, error) {
-	info, err := os.Stat(source)
-	if err != nil {
-		return nil, err
-	}
-	if !info.IsDir() {
-		return nil, fmt.Errorf("%s is not a directory", source)
-	}
-
-	t := tree{hidden: hidden}
-	err = t.add(source, target, info)
-	return t.files, err
-}
 
 // ErrTooLarge means that a source has too many files or bytes for a copy.
 var ErrTooLarge = errors.New("exceeds the limit")
@@ -42,42 +28,87 @@ func Check(name string, info fs.FileInfo, files int, bytes int64) error {
 
 	isTooLarge := info.Size() > workload.FileSizeMax || bytes+info.Size() > workload.EnvironmentSizeMax
 	if isTooLarge || files >= workload.EnvironmentFilesMax {
-		return fmt.Errorf("%s %w of %d files, %d MiB each and %d MiB in total; put the files in the image or in a volume",
-			name, ErrTooLarge, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20)
+		return tooLarge(name)
 	}
 
 	return nil
 }
 
-type tree struct {
-	hidden []string
-	files  []workload.File
-	bytes  int64
+func tooLarge(name string) error {
+	return fmt.Errorf("%s %w of %d files, %d MiB each and %d MiB in total; put the files in the image or in a volume",
+		name, ErrTooLarge, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20)
 }
 
-func (t *tree) add(source, target string, info fs.FileInfo) error {
-	err := cmp.Or(Check(source, info, len(t.files), t.bytes), refuseKey(source, info))
+// walkCopy visits a file, or a directory and then all below it, each with its path in the container. It follows no link, and leaves
+// out .git and the paths that other mounts hide.
+func walkCopy(h *safepath.Handle, target string, hidden []string, visit func(h *safepath.Handle, target string) error) error {
+	if err := visit(h, target); err != nil || !h.Info.IsDir() {
+		return err
+	}
+
+	names, err := h.Names(workload.EnvironmentFilesMax + len(hidden))
+	if errors.Is(err, safepath.ErrTooLarge) {
+		return tooLarge(h.Path)
+	}
 	if err != nil {
 		return err
 	}
 
-	file := workload.File{Path: target, Mode: uint16(info.Mode().Perm()), Owner: Owner(info)}
+	for _, name := range names {
+		inside := path.Join(target, name)
+		if isGit(name) || slices.Contains(hidden, inside) {
+			continue
+		}
+
+		child, err := h.Child(name)
+		if err != nil {
+			return err
+		}
+
+		err = walkCopy(child, inside, hidden, visit)
+		child.Close()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// tree collects the files of a copy.
+type tree struct {
+	files []workload.File
+	bytes int64
+}
+
+func readTree(h *safepath.Handle, target string, hidden []string) ([]workload.File, error) {
+	var t tree
+	if err := walkCopy(h, target, hidden, t.add); err != nil {
+		return nil, err
+	}
+	return t.files, nil
+}
+
+func (t *tree) add(h *safepath.Handle, target string) error {
+	err := Check(h.Path, h.Info, len(t.files), t.bytes)
+	if err != nil {
+		return err
+	}
+
+	file := workload.File{Path: target, Mode: uint16(h.Info.Mode().Perm()), Owner: Owner(h.Info)}
 	if runtime.GOOS == "windows" { // it has no modes
 		file.Mode = 0o755
 	}
 
-	switch info.Mode().Type() {
+	switch h.Info.Mode().Type() {
 	case fs.ModeDir:
 		file.Mode |= workload.ModeDirectory
-		t.files = append(t.files, file)
-		return t.addEntries(source, target)
 	case fs.ModeSymlink:
 		var link string
-		link, err = os.Readlink(source)
+		link, err = h.Target()
 		file.Mode = workload.ModeLink | 0o777
 		file.Content = []byte(filepath.ToSlash(link))
 	default:
-		file.Content, err = contentOf(source)
+		file.Content, err = contentOf(h, min(workload.FileSizeMax, workload.EnvironmentSizeMax-t.bytes))
 	}
 
 	t.files = append(t.files, file)
@@ -85,37 +116,18 @@ func (t *tree) add(source, target string, info fs.FileInfo) error {
 	return err
 }
 
-// contentOf reads a file whose path had no links when it was listed.
-func contentOf(path string) ([]byte, error) {
-	file, err := safepath.OpenResolved(path)
+// contentOf reads a regular file that is to be sent.
+func contentOf(h *safepath.Handle, limit int64) ([]byte, error) {
+	content, err := h.ReadAll(limit)
+	if errors.Is(err, safepath.ErrTooLarge) {
+		return nil, tooLarge(h.Path)
+	}
 	if err != nil {
 		return nil, err
 	}
-	defer file.Close()
 
-	return io.ReadAll(file)
-}
-
-func (t *tree) addEntries(source, target string) error {
-	entries, err := os.ReadDir(source)
-	if err != nil {
-		return err
+	if err := refuseKeyText(h.Path, content); err != nil {
+		return nil, err
 	}
-
-	for _, entry := range entries {
-		inside := path.Join(target, entry.Name())
-		if isGit(entry.Name()) || slices.Contains(t.hidden, inside) {
-			continue
-		}
-
-		info, err := entry.Info()
-		if err != nil {
-			return err
-		}
-		if err := t.add(filepath.Join(source, entry.Name()), inside, info); err != nil {
-			return err
-		}
-	}
-
-	return nil
+	return content, nil
 }

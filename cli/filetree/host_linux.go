@@ -3,6 +3,7 @@ package filetree
 import (
 	"errors"
 	"fmt"
+	"os"
 	"syscall"
 
 	"colloid.net/internal/hostaccess"
@@ -20,7 +21,7 @@ func OpenHostData(path, state string, isConfirmed bool) (*Data, error) {
 		return nil, err
 	}
 
-	file, err := safepath.OpenMountSource(resolved)
+	h, err := safepath.Pin(resolved)
 	if errors.Is(err, syscall.ELOOP) {
 		return nil, fmt.Errorf("%s leads through a symbolic link that a container may have made\n"+
 			"  If the link is yours, mount the path that it points to.", path)
@@ -28,33 +29,40 @@ func OpenHostData(path, state string, isConfirmed bool) (*Data, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer file.Close()
 
-	name, err := safepath.NameOf(file)
-	if err != nil {
+	if err := admitHostPath(path, h, state, isConfirmed); err != nil {
+		h.Close()
 		return nil, err
+	}
+	return &Data{Root: h.Path, top: h}, nil
+}
+
+func admitHostPath(path string, h *safepath.Handle, state string, isConfirmed bool) error {
+	name, err := os.Readlink(h.Pinned()) // as the mount table spells it
+	if err != nil {
+		return err
 	}
 	mounts, err := hostaccess.LocalMounts()
 	if err != nil {
-		return nil, err
+		return err
 	}
 
 	if near := livedir.Near(mounts, name); near != "" {
-		return nil, fmt.Errorf("cannot import %s, because %s is a live directory\n"+
+		return fmt.Errorf("cannot import %s, because %s is a live directory\n"+
 			"  To copy a project, use --data-from. To share the directory between projects, run `colloid volumes detach`, and list the path\n"+
 			"  under `host` instead of `replicate` in each of them.", path, near)
 	}
 	if err := mounts.RefuseOwn(name, state); err != nil {
-		return nil, fmt.Errorf("cannot import %s: %w", path, err)
+		return fmt.Errorf("cannot import %s: %w", path, err)
 	}
 	for _, m := range append(mounts.Below(name), mounts.Of(name)) {
 		if m.ExposesKernel() {
-			return nil, fmt.Errorf("cannot import %s: the kernel's file system %s at %s would expose the host; use a path without it",
+			return fmt.Errorf("cannot import %s: the kernel's file system %s at %s would expose the host; use a path without it",
 				path, m.Type, m.Point)
 		}
 	}
 	if danger := mounts.PathDanger(path, name); danger != "" && !isConfirmed {
-		return nil, fmt.Errorf("%s; if you trust the project with all of %s, name that path with --allow-path", danger, path)
+		return fmt.Errorf("%s; if you trust the project with all of %s, name that path with --allow-path", danger, path)
 	}
-	return dataOf(file)
+	return nil
 }

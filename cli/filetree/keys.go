@@ -4,10 +4,10 @@ import (
 	"crypto/ed25519"
 	"encoding/hex"
 	"fmt"
-	"io"
 	"io/fs"
-	"os"
 	"strings"
+
+	"colloid.net/internal/safepath"
 )
 
 // KeyFilePrefix precedes the private key, in hexadecimal, in the file of an operator key or a root key.
@@ -31,25 +31,21 @@ func ParseKey(text []byte) ed25519.PrivateKey {
 
 // refuseKey returns an error if a file holds a key. Project.Private lists only the keys that this command could use, while a
 // checkout may also have those of CI, under any name.
-func refuseKey(path string, info fs.FileInfo) error {
-	return refuseKeyFrom(path, info, func() (*os.File, error) { return os.Open(path) })
+func refuseKey(h *safepath.Handle) error {
+	if !mayBeKey(h.Info) {
+		return nil
+	}
+
+	text, _ := h.ReadAll(KeyFileSizeMax) // a file that cannot be read cannot be sent either
+	return refuseKeyText(h.Path, text)
 }
 
-// refuseKeyFrom is like refuseKey, with another way to open the file.
-func refuseKeyFrom(path string, info fs.FileInfo, open func() (*os.File, error)) error {
-	if !info.Mode().IsRegular() || info.Size() < keyFileSizeMin || info.Size() > KeyFileSizeMax {
-		return nil
-	}
+func mayBeKey(info fs.FileInfo) bool {
+	return info.Mode().IsRegular() && keyFileSizeMin <= info.Size() && info.Size() <= KeyFileSizeMax
+}
 
-	// A file that cannot be read cannot be sent either.
-	file, err := open()
-	if err != nil {
-		return nil
-	}
-	defer file.Close()
-
-	text, _ := io.ReadAll(io.LimitReader(file, KeyFileSizeMax))
-	if ParseKey(text) == nil {
+func refuseKeyText(path string, text []byte) error {
+	if len(text) > KeyFileSizeMax || ParseKey(text) == nil {
 		return nil
 	}
 	return fmt.Errorf("%s is a Colloid key: %w; move it out of the project, together with its SSH key", path, ErrPrivate)

@@ -5,11 +5,12 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
-	"os"
 	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/safepath"
 )
 
 // Owner returns the UID:GID of a file, or "" for the container's user if a container has no such IDs.
@@ -34,22 +35,22 @@ func sharedInode(info fs.FileInfo) (id inode, isShared bool) {
 // attributeSizeMax is the kernel's limit for a value, and for a list of names.
 const attributeSizeMax = 64 << 10
 
-func attributesOf(parent *os.File, entry string) (map[string]string, error) {
-	path := fmt.Sprintf("/proc/self/fd/%d/%s", parent.Fd(), entry)
-	size, err := unix.Llistxattr(path, nil)
+func attributesOf(h *safepath.Handle) (map[string]string, error) {
+	path := h.Pinned() // following it ends at the file, even if that is a link
+	size, err := unix.Listxattr(path, nil)
 	if size == 0 || errors.Is(err, unix.ENOTSUP) {
 		return nil, nil
 	}
 
 	buffer := make([]byte, attributeSizeMax)
-	size, err = unix.Llistxattr(path, buffer)
+	size, err = unix.Listxattr(path, buffer)
 	if err != nil {
 		return nil, fmt.Errorf("list the extended attributes: %w", err)
 	}
 
 	attributes := map[string]string{}
 	for name := range strings.FieldsFuncSeq(string(buffer[:size]), func(r rune) bool { return r == 0 }) {
-		size, err := unix.Lgetxattr(path, name, buffer)
+		size, err := unix.Getxattr(path, name, buffer)
 		if errors.Is(err, unix.ENODATA) { // it has just been removed
 			continue
 		}

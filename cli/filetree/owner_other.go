@@ -4,7 +4,8 @@ package filetree
 
 import (
 	"io/fs"
-	"os"
+
+	"colloid.net/internal/safepath"
 )
 
 // Owner returns "" for the container's user, who also owns shared files under Docker Desktop.
@@ -12,4 +13,4 @@ func Owner(fs.FileInfo) string { return "" }
 
 func sharedInode(fs.FileInfo) (id inode, isShared bool) { return id, false }
 
-func attributesOf(*os.File, string) (map[string]string, error) { return nil, nil }
+func attributesOf(*safepath.Handle) (map[string]string, error) { return nil, nil }

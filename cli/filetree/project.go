@@ -4,12 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
+	"sync"
 
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
@@ -28,6 +27,8 @@ type Project struct {
 	Private []string
 	// Consent returns nil if the operator lets the project use a path outside Root. The path has no links.
 	Consent func(path string) error
+
+	admitted sync.Map // see Admitted
 }
 
 // ErrPrivate means that a source is, or contains, one of Project.Private.
@@ -152,65 +153,104 @@ func IsSame(a, b string) bool {
 // Admit returns nil if the project may use a file, or a directory with all that is below it. The reader of a directory
 // must not follow the links in it. A path that does not exist is admitted, and left for its reader to report.
 func (p *Project) Admit(path string) error {
-	info, err := os.Stat(path)
+	h, _, err := safepath.Follow(path)
 	if err != nil {
-		return nil
+		if _, absent := os.Stat(path); absent != nil {
+			return nil
+		}
+		return fmt.Errorf("cannot tell where %s leads: %w", path, err) // as with the links in /proc
 	}
-	resolved, err := Resolve(path)
-	if err != nil {
-		return fmt.Errorf("cannot tell where %s leads: %w", path, err)
-	}
-	return p.admit(path, resolved, info)
+	defer h.Close()
+
+	return p.admit(path, h)
 }
 
-// open admits and opens a file or a directory to send. A running container may be swapping the path with a link, so its links are
-// resolved only once. The name of the result has none.
-func (p *Project) open(path string) (*os.File, error) {
-	resolved, err := Resolve(path)
+// Open admits a file or a directory to send. It also returns the links on the way.
+func (p *Project) Open(path string) (*safepath.Handle, []safepath.Link, error) {
+	h, links, err := safepath.Follow(path)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 
+	err = refuseOwnState(h)
+	if err == nil {
+		err = p.admit(path, h)
+	}
+	if err != nil {
+		h.Close()
+		return nil, nil, err
+	}
+	return h, links, nil
+}
+
+// refuseOwnState returns an error for the files of this host's cell.
+func refuseOwnState(h *safepath.Handle) error {
 	mounts, err := hostaccess.LocalMounts()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if err := livedir.WithoutVolumes(mounts).RefuseOwn(resolved); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrPrivate, err)
+	if err := livedir.WithoutVolumes(mounts).RefuseOwn(h.Path); err != nil {
+		return fmt.Errorf("%w: %w", ErrPrivate, err)
 	}
-
-	info, err := os.Stat(resolved)
-	if err != nil {
-		return nil, err
-	}
-	if err := p.admit(path, resolved, info); err != nil {
-		return nil, err
-	}
-	return safepath.OpenResolved(resolved)
+	return nil
 }
 
-func (p *Project) admit(path, resolved string, info fs.FileInfo) error {
-	if err := cmp.Or(p.checkPrivate(path), p.checkPrivate(resolved), refuseKey(path, info)); err != nil {
+// admit judges the file to which a path has led.
+func (p *Project) admit(path string, h *safepath.Handle) error {
+	if err := cmp.Or(p.checkPrivate(path), p.checkPrivate(h.Path), refuseKey(h)); err != nil {
 		return err
 	}
 
-	// A checkout's .git does not come from the project's author. In CI, it holds the access token.
-	isOwn := Contains(p.Root, resolved) && !isInGit(resolved)
-	isHarmless := slices.ContainsFunc(harmless, func(other string) bool { return Contains(other, resolved) })
-	if isOwn || isHarmless {
+	isHarmless := slices.ContainsFunc(harmless, func(other string) bool {
+		info, err := os.Stat(other)
+		return err == nil && h.IsWithin(info)
+	})
+	if isHarmless {
 		return nil
 	}
-	return p.Consent(resolved)
+
+	if !p.owns(h) {
+		if err := p.Consent(h.Path); err != nil {
+			return err
+		}
+	}
+	p.admitted.Store(h.Path, true)
+	return nil
+}
+
+// owns reports whether a file needs no consent.
+func (p *Project) owns(h *safepath.Handle) bool {
+	root, links, err := safepath.Follow(p.Root)
+	if err != nil {
+		return false
+	}
+	defer root.Close()
+
+	// Root had no links when it was chosen. A checkout's .git does not come from the project's author, and in CI holds the access token.
+	return len(links) == 0 && h.IsWithin(root.Info) && !isInGit(h.Path)
+}
+
+// Admitted returns the sorted paths, without links, of the files and directories that the project has been allowed to use so far.
+func (p *Project) Admitted() (paths []string) {
+	for path := range p.admitted.Range {
+		paths = append(paths, path.(string))
+	}
+
+	slices.Sort(paths)
+	return paths
 }
 
 // AdmitNamed is like Admit for a file that the operator has named. A file outside the project, or a pipe from the shell, needs
 // no consent. A file inside the project does if a link leads out.
 func (p *Project) AdmitNamed(path string) error {
-	isFromShell := path == "/dev/stdin" || slices.Contains([]string{"/dev/fd", "/proc/self/fd"}, filepath.Dir(path))
-	if isFromShell || !p.isReachedThroughProject(path) {
+	if isFromShell(path) || !p.isReachedThroughProject(path) {
 		return nil
 	}
 	return p.Admit(path)
+}
+
+func isFromShell(path string) bool {
+	return path == "/dev/stdin" || slices.Contains([]string{"/dev/fd", "/proc/self/fd"}, filepath.Dir(path))
 }
 
 // isReachedThroughProject reports whether a file, or a link on the way to it, lies in the project. The project need not be
@@ -225,18 +265,49 @@ func (p *Project) isReachedThroughProject(path string) bool {
 
 // OpenNamed opens a file that AdmitNamed accepts.
 func (p *Project) OpenNamed(path string) (*os.File, error) {
-	if err := p.AdmitNamed(path); err != nil {
+	if isFromShell(path) {
+		return os.Open(path)
+	}
+
+	h, links, err := safepath.Follow(path)
+	if err != nil {
 		return nil, err
 	}
-	return os.Open(path)
+	defer h.Close()
+
+	// The names may lead elsewhere by now, so the way that Follow has taken counts too. Root had no links when it was chosen.
+	touchesProject := func(path string) bool {
+		return p.Root != "" && (workload.IsWithin(path, p.Root) || workload.IsWithin(p.Root, path))
+	}
+	hasProjectLink := slices.ContainsFunc(links, func(link safepath.Link) bool { return touchesProject(link.Path) })
+	if !touchesProject(h.Path) && !hasProjectLink && !p.isReachedThroughProject(path) {
+		return h.Reopen()
+	}
+
+	if err := p.admit(path, h); err != nil {
+		return nil, err
+	}
+
+	// A password manager may serve the operator's .env through a pipe. Another account's pipe could hold up the command for good.
+	isOwnPipe := h.Info.Mode().Type() == fs.ModeNamedPipe && h.Owner() == uint32(os.Geteuid())
+	if isOwnPipe || h.Path == os.DevNull {
+		return h.Reopen()
+	}
+	return h.Open()
 }
 
-// OpenProgram opens a binary of this host, of which the caller uses only the digest. That needs no consent.
-func (p *Project) OpenProgram(path string) (*os.File, error) {
-	if err := p.checkPrivate(path); err != nil {
+// OpenProgram finds a binary of this host, of which the caller uses only the digest. That needs no consent.
+func (p *Project) OpenProgram(path string) (*safepath.Handle, error) {
+	h, _, err := safepath.Follow(path)
+	if err != nil {
 		return nil, err
 	}
-	return os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // it could be a pipe or a device
+
+	if err := cmp.Or(p.checkPrivate(path), p.checkPrivate(h.Path)); err != nil {
+		h.Close()
+		return nil, err
+	}
+	return h, nil
 }
 
 // FollowAlike returns the file that a path stands for. It follows a link only to a file with the same extension, so that a link
@@ -254,13 +325,16 @@ func FollowAlike(path string) (string, error) {
 	return target, nil
 }
 
+// settingsSizeMax limits the configuration files that this package reads, in bytes.
+const settingsSizeMax = 16 << 20
+
 // ReadAlike reads the file that FollowAlike returns.
 func ReadAlike(path string) ([]byte, error) {
 	target, err := FollowAlike(path)
 	if err != nil {
 		return nil, err
 	}
-	return os.ReadFile(target)
+	return safepath.ReadRegular(target, settingsSizeMax)
 }
 
 func (p *Project) checkPrivate(path string) error {
@@ -288,19 +362,28 @@ func (p *Project) CheckContext(directory string) error {
 			return nil // the reader runs as the same user, and so cannot list that directory either
 		}
 
-		info, err := os.Stat(path)
-		switch {
-		case err != nil:
-			return nil // a link to nothing
-		case entry.Type() == fs.ModeSymlink:
-			return cmp.Or(p.checkPrivate(path), refuseKey(path, info))
+		info, err := entry.Info()
+		isLink := entry.Type() == fs.ModeSymlink
+		if err != nil || (!isLink && !mayBeKey(info)) {
+			return nil
 		}
-		return refuseKey(path, info)
+
+		h, _, err := safepath.Follow(path)
+		if err != nil {
+			return nil // a link to nothing
+		}
+		defer h.Close()
+
+		if isLink {
+			return cmp.Or(p.checkPrivate(path), refuseKey(h))
+		}
+		return refuseKey(h)
 	})
 }
 
 // ReadFile returns the content of a secret or a mounted file.
 func (p *Project) ReadFile(path string) ([]byte, error) {
+	// This look only spares the operator a question about a file that could not be sent.
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
@@ -309,25 +392,29 @@ func (p *Project) ReadFile(path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s must be a regular file of at most %d bytes", path, workload.FileSizeMax)
 	}
 
-	file, err := p.open(path)
+	h, _, err := p.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	defer file.Close()
+	defer h.Close()
 
-	return io.ReadAll(file)
+	return contentOf(h, workload.FileSizeMax)
 }
 
 // ReadDirectory returns the directory source and everything below it, with owners, modes and links, as it appears at
 // target. It leaves out .git, and the paths below target that other mounts hide.
 func (p *Project) ReadDirectory(source, target string, hidden []string) ([]workload.File, error) {
-	directory, err := p.open(source)
+	h, _, err := p.Open(source)
 	if err != nil {
 		return nil, err
 	}
-	defer directory.Close()
+	defer h.Close()
 
-	files, err := read(directory.Name(), target, hidden)
+	if !h.Info.IsDir() {
+		return nil, fmt.Errorf("%s is not a directory", h.Path)
+	}
+
+	files, err := readTree(h, target, hidden)
 	if errors.Is(err, fs.ErrPermission) {
 		err = fmt.Errorf("%w; the files of a read-only mount are sent by your account, so give it read access, "+
 			"or deploy as root if root has a key", err)
@@ -349,7 +436,6 @@ func WithLinks(directory string) []string {
 
 // WithoutConsent returns a copy of p that admits nothing for which it would need consent, and so asks no question.
 func (p *Project) WithoutConsent() *Project {
-	quiet := *p
-	quiet.Consent = func(path string) error { return fmt.Errorf("%s is outside the project", path) }
-	return &quiet
+	refuse := func(path string) error { return fmt.Errorf("%s is outside the project", path) }
+	return &Project{Root: p.Root, Home: p.Home, Private: p.Private, Consent: refuse}
 }

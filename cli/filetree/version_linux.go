@@ -55,7 +55,7 @@ func (d *Data) Versions(settled time.Time) func(Entry) Version {
 
 // HasVersions reports whether the root's file system gives Versions.
 func (d *Data) HasVersions() bool {
-	return d.onVersioned(Entry{Name: ".", Info: d.admitted}, func(int) error { return nil })
+	return d.onVersioned(Entry{Name: ".", Info: d.top.Info}, func(int) error { return nil })
 }
 
 // onVersioned reports whether an entry is on a file system that gives Versions, and a call with its descriptor has succeeded.

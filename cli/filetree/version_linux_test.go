@@ -43,9 +43,7 @@ func TestTmpfsGivesNoVersion(t *testing.T) {
 		t.Skip("needs a tmpfs at /dev/shm")
 	}
 
-	file, _ := os.Open(directory)
-	defer file.Close()
-	data, err := dataOf(file)
+	data, err := (&Project{Root: directory}).OpenData(directory)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,6 +26,7 @@ type TagResolver struct {
 	registries registry.Client
 	known      map[string]*operator.Resolved
 	digests    map[string]answer // of Current
+	status     *api.Status       // of IsLost, or nil
 }
 
 // NewTagResolver returns a resolver that asks the hosts of a session.
@@ -36,6 +37,14 @@ func NewTagResolver(s *client.Session) *TagResolver {
 // NotePull tells the cluster whether a pull has had to keep the image of a workload, which raises or clears an alarm.
 func (t *TagResolver) NotePull(key string, outcome api.PullOutcome) {
 	_, _ = t.session.Do(api.CodeNotePull, append([]byte{byte(outcome)}, key...)) // the command has also said so
+}
+
+// IsLost reports whether the cluster knows a pushed image of which no running host has a copy.
+func (t *TagResolver) IsLost(digest string) bool {
+	if t.status == nil {
+		t.status, _ = t.session.Status() // the command's next request fails too
+	}
+	return t.status != nil && slices.ContainsFunc(t.status.Images, func(i api.PushedImage) bool { return i.Digest == digest && len(i.Cells) == 0 })
 }
 
 // IsStrict reports whether one host's word is not enough, because the digest gets a signature and another host answers.

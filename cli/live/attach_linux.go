@@ -18,6 +18,7 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload/syntax"
 )
 
@@ -196,7 +197,7 @@ func (h *host) resume() error {
 		return nil
 	}
 
-	mount, err := livedir.Open(h.Path)
+	mount, err := safepath.OpenDirectory(h.Path)
 	if err != nil {
 		return err
 	}

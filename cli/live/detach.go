@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/plan"
+	"colloid.net/cli/volumes"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
 	"colloid.net/internal/workload"
@@ -43,12 +44,23 @@ That works without a cluster, and after the volume was deleted.`,
 			if err != nil {
 				return err
 			}
-			if !noData {
-				if err := a.With(func(s *client.Session) error { return checkStopped(s, selected) }); err != nil {
+			if noData {
+				return detach(command.Context(), a, selected, nil, noData)
+			}
+
+			var hashes map[string]string
+			err = a.With(func(s *client.Session) error {
+				if err := checkStopped(s, selected); err != nil {
 					return err
 				}
+
+				hashes = hashVolumes(command.Context(), s, selected)
+				return nil
+			})
+			if err != nil {
+				return err
 			}
-			return detach(command.Context(), a, selected, noData)
+			return detach(command.Context(), a, selected, hashes, noData)
 		},
 	}
 
@@ -174,9 +186,28 @@ func checkStopped(s *client.Session, selected livedir.List) error {
 	return nil
 }
 
-func detach(ctx context.Context, a *client.App, selected livedir.List, noData bool) error {
+// hashVolumes returns, by volume, the hashes with which `colloid moved rm` finds out whether a copy is still current. They are taken
+// before the copy, so that a write in between makes that command refuse.
+func hashVolumes(ctx context.Context, s *client.Session, selected livedir.List) map[string]string {
+	if moved, err := movedlist.Read(s.App.Variable); err == nil && len(moved) == 0 {
+		return nil
+	}
+
+	hashes := map[string]string{}
 	for _, d := range selected {
-		done, err := request{Directory: d, Detaches: true, NoData: noData}.send(ctx, a)
+		hash, err := volumes.HashFiles(ctx, s, d.Group, d.Volume)
+		if err != nil {
+			s.App.Talk("warning: `colloid moved rm` will ask for an export of %s, because its files cannot be compared: %v", d.Volume, err)
+			continue
+		}
+		hashes[d.Volume] = hash
+	}
+	return hashes
+}
+
+func detach(ctx context.Context, a *client.App, selected livedir.List, hashes map[string]string, noData bool) error {
+	for _, d := range selected {
+		done, err := request{Directory: d, Detaches: true, NoData: noData, Hash: hashes[d.Volume]}.send(ctx, a)
 		if err != nil {
 			return exit.Wrap("detach "+d.Path, err)
 		}

@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/fence"
 )
 
@@ -43,7 +44,7 @@ func (h *host) detach() (disarmed []string, err error) {
 	}
 
 	// `colloid moved rm` gives a project to Docker only with the current files.
-	if err := movedlist.NoteReturned(h.app.Variable, h.Volume, !h.NoData); err != nil {
+	if err := movedlist.NoteReturned(h.app.Variable, h.Volume, h.Hash); err != nil {
 		h.app.Talk("warning: cannot record the copy, so `colloid moved rm` will ask for an export: %v", err)
 	}
 	return disarmed, h.writeList(h.list.Without(func(d livedir.Directory) bool { return d.Path == h.Path }))
@@ -58,7 +59,7 @@ func (h *host) copyOut(mount hostaccess.Mount) (disarmed []string, err error) {
 		return nil, fmt.Errorf("something is mounted on %s\n  Unmount that first.", below[0].Point)
 	}
 
-	source, err := livedir.Open(h.Path)
+	source, err := safepath.OpenDirectory(h.Path)
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/livedir"
+	"colloid.net/internal/safepath"
 )
 
 // lockPath orders the commands that change the list.
@@ -110,7 +111,7 @@ type entry struct {
 }
 
 func openEntry(path string) (entry, error) {
-	parent, err := livedir.Open(filepath.Dir(path))
+	parent, err := safepath.OpenDirectory(filepath.Dir(path))
 	return entry{parent, filepath.Base(path)}, err
 }
 

@@ -9,15 +9,23 @@ import (
 
 // Copy is a file or a directory of a host that a container gets as a read-only copy.
 type Copy struct {
-	Source   string   `json:"source"`   // absolute
-	Named    string   `json:"named"`    // Source as the Compose file spells it
-	Resolved string   `json:"resolved"` // where Source led when the operator admitted it
-	IsLink   bool     `json:"link,omitempty"`
-	Target   string   `json:"target"`
-	Hidden   []string `json:"hidden,omitempty"` // the paths below Target that other mounts cover
+	Source   string `json:"source"`   // absolute
+	Named    string `json:"named"`    // Source as the Compose file spells it
+	Resolved string `json:"resolved"` // where Source led when the operator admitted it
+	IsLink   bool   `json:"link,omitempty"`
+	// Links has the text, by path, of each link of another account than root that has led to Resolved.
+	Links map[string]string `json:"links,omitempty"`
+	// IsPublic is set if the mode of Resolved has let everyone read it.
+	IsPublic bool `json:"public,omitempty"`
+
+	Target string   `json:"target"`
+	Hidden []string `json:"hidden,omitempty"` // the paths below Target that other mounts cover
 	// HasOwnMode is set for a single file whose mode and owner come from the Compose file, and not from Source.
-	HasOwnMode bool   `json:"own_mode,omitempty"`
-	Hash       string `json:"hash"` // of the files that were last sent
+	HasOwnMode bool `json:"own_mode,omitempty"`
+
+	// Files has a hash of each file that this host has last deployed or sent, by its path in the container. Format 3 has only Hash.
+	Files map[string]string `json:"files,omitempty"`
+	Hash  string            `json:"hash"` // of all those files, or empty
 
 	// IsKept says that the files are the stored ones, because this command could not read Source.
 	IsKept bool `json:"kept,omitempty"`

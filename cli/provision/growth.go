@@ -112,7 +112,7 @@ const (
 	reportTimeout = 10 * time.Second
 )
 
-// reportRedundancy waits until the volumes have spread to the new hosts, and says what a dead host would cost now. It fails unless
+// reportRedundancy waits until the volumes and images have spread to the new hosts, and says what a dead host would cost now. It fails unless
 // it has seen the copies arrive, because a script may go on to remove an old host.
 func (c *change) reportRedundancy(ctx context.Context) error {
 	if c.seed == nil {
@@ -130,6 +130,11 @@ func (c *change) reportRedundancy(ctx context.Context) error {
 	case status.HasAlarm(api.AlarmVolumeUnavailable), status.HasAlarm(api.AlarmCellDead):
 		// A new host does not replace a promotion.
 		client.PrintAlarms(c.app.Errors, status)
+	}
+
+	status, err = awaitImages(ctx, c.seed.session)
+	if err != nil {
+		return err
 	}
 
 	list := projects.RedundancyOf(status)
@@ -163,7 +168,8 @@ func (c *change) awaitCopies(ctx context.Context) (status *api.Status, err error
 
 	began := time.Now()
 	isSilent := func(h *plannedHost) bool {
-		return isAmong(h.entry, c.named) && !slices.Contains(status.SyncCells, h.entry.Cell)
+		hasReported := slices.Contains(status.SyncCells, h.entry.Cell) && len(cellOf(status, h.entry.Cell).Runtimes) > 0
+		return isAmong(h.entry, c.named) && !hasReported
 	}
 	err = c.seed.session.Await(ctx, func() (bool, error) {
 		status, err = c.seed.session.Status()

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/cluster"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/api"
@@ -207,10 +208,19 @@ func replaceWitness(ctx context.Context, a *client.App, agreed consent, added []
 
 	if id == "" {
 		a.Data("the cluster has no witness; the failover of volumes with two replicas is manual")
-	} else {
-		a.Data("the witness is %s; the failover of volumes with two replicas is automatic", added[0].words[1])
+		return nil
 	}
-	return nil
+
+	return a.With(func(s *client.Session) error {
+		status, err := awaitImages(ctx, s)
+		if err != nil {
+			return exit.Wrap("the witness is set", err)
+		}
+
+		a.Data("the witness is %s; the failover of volumes with two replicas is automatic", added[0].words[1])
+		cluster.PrintTied(a.Output, status)
+		return nil
+	})
 }
 
 // awaitWitness waits until every volume with two replicas depends on the witness with an ID, or on none.

@@ -72,7 +72,7 @@ workload stopped until another import or a restore succeeds.`,
 // fillCommand returns the command that `colloid apply --import-from` runs on the host with the data.
 func fillCommand(a *client.App) *cobra.Command {
 	var f volumes.Fill
-	var onlyCheck, onlyMeasure, isEarly bool
+	var onlyCheck, onlyMeasure, onlyWalk, isEarly bool
 	var timeout time.Duration
 
 	command := &cobra.Command{
@@ -88,12 +88,16 @@ func fillCommand(a *client.App) *cobra.Command {
 			if onlyMeasure {
 				return f.MeasureHere(a)
 			}
+			if onlyWalk {
+				return f.WalkHere(a)
+			}
 			return f.RunHere(command.Context(), a, timeout, isEarly)
 		},
 	}
 
 	command.Flags().BoolVar(&onlyCheck, "check", false, "only look for the path")
 	command.Flags().BoolVar(&onlyMeasure, "measure", false, "only print the size of the path")
+	command.Flags().BoolVar(&onlyWalk, "walk", false, "only print a hash that changes with the files of the path")
 	command.Flags().BoolVar(&isEarly, "early", false, "make one pass while the path is in use, and create no volume")
 	command.Flags().StringArrayVar(&f.Import.Allowed, "allow-path", nil, "sensitive path that the operator has confirmed")
 	command.Flags().Var(timetext.Flag(&timeout, client.DefaultTimeout), "timeout", client.TimeoutUsage)

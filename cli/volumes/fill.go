@@ -34,6 +34,8 @@ type Fill struct {
 
 	isAttached bool // the directory is the volume itself
 	wasFile    bool // from TypeOnHost
+
+	walked string // the walkHash of the last pass, or ""
 }
 
 // Refuse takes the place of Scan for a path that must not be read. err becomes the result if the volume needs data. isAttached is set

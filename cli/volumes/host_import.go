@@ -39,7 +39,8 @@ const (
 	lineMissing = linePrefix + "missing"
 	lineFile    = linePrefix + "file"
 	lineSign    = linePrefix + "sign"
-	lineSize    = linePrefix + "size" // followed by the fields of treeSize
+	lineWalked  = linePrefix + "walked " // followed by a walkHash
+	lineSize    = linePrefix + "size"    // followed by the fields of treeSize
 )
 
 // CheckImports returns the reasons why new volumes could not be filled from the paths of a host.
@@ -267,7 +268,12 @@ func (c *Client) fillFromHost(f *Fill) error {
 			flags = append(flags, "--early")
 		}
 
-		err = f.runOn(c.ctx, host, flags, func(string) error {
+		err = f.runOn(c.ctx, host, flags, func(line string) error {
+			if walked, isResult := strings.CutPrefix(line, lineWalked); isResult {
+				f.walked = walked
+				return nil
+			}
+
 			_, err := signBriefly(c.session, trust.PrefixRestore+host.Cell())
 			return err
 		})
@@ -359,6 +365,11 @@ func (f *Fill) RunHere(ctx context.Context, a *client.App, timeout time.Duration
 	return a.With(func(s *client.Session) error {
 		c := &Client{ctx: ctx, app: a, session: s, timeout: timeout, isDelegate: true, isEarly: isEarly}
 		c.Name = f.Group
-		return c.fillFromHere(f)
+		if err := c.fillFromHere(f); err != nil || isEarly {
+			return err
+		}
+
+		a.Data("%s%s", lineWalked, f.walked)
+		return nil
 	})
 }

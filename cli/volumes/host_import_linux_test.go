@@ -2,9 +2,10 @@ package volumes
 
 import (
 	"bytes"
+	"io"
+	"math/rand/v2"
 	"os"
 	"strings"
-	"sync"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -61,48 +62,52 @@ func TestImportKnowsEveryNameOfTheState(t *testing.T) {
 	}
 }
 
-// A container keeps swapping a directory with a link, at or below the path that is read.
+// A container keeps exchanging a file or a directory, at or below the path that is read.
 func TestASwappedLinkLeadsNoReaderOut(t *testing.T) {
-	testenv.Full(t)
+	testenv.Needs(t, testenv.OtherUsers)
 	blog, outside := t.TempDir(), t.TempDir()
-	os.Mkdir(blog+"/uploads", 0o700)
-	os.WriteFile(blog+"/uploads/file", []byte("picture"), 0o600)
-	os.WriteFile(outside+"/file", []byte("hunter2"), 0o600)
-	os.Symlink(outside, blog+"/link")
-	os.Lchown(blog+"/link", 65534, 65534) // fails unless it is root's
+	os.MkdirAll(blog+"/data/uploads", 0o700)
+	os.WriteFile(blog+"/data/uploads/file", make([]byte, 100), 0o600) // a file of a key's size is read twice
+	os.Mkdir(outside+"/uploads", 0o700)
+	for _, name := range []string{"/file", "/uploads/file"} {
+		os.WriteFile(outside+name, []byte("hunter2"), 0o600)
+	}
 
-	var container sync.WaitGroup
-	t.Cleanup(container.Wait)
-	container.Go(func() {
-		for t.Context().Err() == nil {
-			unix.Renameat2(unix.AT_FDCWD, blog+"/uploads", unix.AT_FDCWD, blog+"/link", unix.RENAME_EXCHANGE)
-		}
-	})
-
+	random := rand.New(rand.NewPCG(3, 3))
 	project := (&filetree.Project{Root: blog}).WithoutConsent()
-	for range 100 {
-		for _, path := range []string{blog, blog + "/uploads", blog + "/uploads/file"} {
+	paths := []string{blog + "/data", blog + "/data/uploads", blog + "/data/uploads/file"}
+	for _, decoy := range testenv.Decoys(t, blog+"/decoys", outside, outside+"/file") {
+		for range 3 * testenv.Seeds(20) {
 			var sent bytes.Buffer
-			if data, err := filetree.OpenHostData(path, "", true); err == nil {
-				changes, _ := changesOf(t, data)
-				sent.WriteString(changes)
-			}
-			if tree, err := scanTree(project, path); err == nil && tree.data != nil {
-				changes, _ := changesOf(t, tree.data)
-				sent.WriteString(changes)
-			}
-
-			content, _ := project.ReadFile(path)
-			sent.Write(content)
-			files, _ := project.ReadDirectory(path, "/mounted", nil)
-			for _, file := range files {
-				sent.Write(file.Content)
-			}
-
+			path := paths[random.IntN(len(paths))]
+			testenv.Exchange(t, random, paths[random.IntN(len(paths))], decoy, func() { readInEveryWay(t, project, path, &sent) })
 			if bytes.Contains(sent.Bytes(), []byte("hunter2")) {
-				t.Fatalf("reading %s has followed the link", path)
+				t.Fatalf("reading %s has followed %s", path, decoy)
 			}
 		}
+	}
+}
+
+func readInEveryWay(t *testing.T, project *filetree.Project, path string, sent *bytes.Buffer) {
+	if data, err := filetree.OpenHostData(path, "", true); err == nil {
+		changes, _ := changesOf(t, data)
+		sent.WriteString(changes)
+	}
+	if tree, err := scanTree(project, path); err == nil && tree.data != nil {
+		changes, _ := changesOf(t, tree.data)
+		sent.WriteString(changes)
+	}
+
+	content, _ := project.ReadFile(path)
+	sent.Write(content)
+	files, _ := project.ReadDirectory(path, "/mounted", nil)
+	for _, file := range files {
+		sent.Write(file.Content)
+	}
+
+	if file, err := project.OpenNamed(path); err == nil {
+		io.CopyN(sent, file, 100)
+		file.Close()
 	}
 }
 

@@ -30,6 +30,8 @@ const (
 
 // pass is one exchange of OPERATION_PASS.
 type pass struct {
+	walked string // the walkHash of a last pass that has ended
+
 	ctx     context.Context
 	volume  string
 	isEarly bool
@@ -193,6 +195,7 @@ func (c *Client) copyData(f *Fill, data *filetree.Data, total uint64) error {
 		return err
 	}
 
+	f.walked = p.walked
 	if c.isEarly {
 		if sent := p.sent.Load(); sent > 0 {
 			c.app.Talk("copied %s of %s to volume %s in advance", volumeSize(sent), f.Directory, f.Volume)

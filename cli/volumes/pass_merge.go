@@ -67,6 +67,7 @@ func (p *pass) sendTree(data *filetree.Data) (fingerprint []byte, err error) {
 	}
 	if err == nil {
 		fingerprint, err = confirmTree(data, seen, hashable)
+		p.walked = seen.String()
 	}
 
 	if filetree.IsGone(err) {

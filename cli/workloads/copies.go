@@ -2,7 +2,6 @@ package workloads
 
 import (
 	"context"
-	"os"
 	"path/filepath"
 	"slices"
 
@@ -24,21 +23,18 @@ func (d *draft) noteCopy(project *compose.Project, block workload.Block, source 
 
 	c := edits.NewCopy(path, source.Path, mountPaths(block))
 	c.Named = project.Display(path)
-	if err := edits.Locate(&c); err != nil {
-		return err
-	}
 
-	// A link may have changed since the files were read.
-	if err := d.files.Admit(c.Resolved); err != nil {
-		return err
-	}
-	info, err := os.Stat(c.Resolved)
+	// A link may have changed since the files were read, so the record has only a place that has been admitted again.
+	found, links, err := d.files.Open(path)
 	if err != nil {
 		return err
 	}
+	defer found.Close()
 
+	info := found.Info
 	c.HasOwnMode = !info.IsDir() && (source.Mode != uint16(info.Mode().Perm()) || source.Owner != filetree.Owner(info))
-	c.Hash = edits.Hash(c, files)
+	edits.Locate(&c, found, links)
+	edits.NoteFiles(&c, files)
 	d.Copies = append(d.Copies, c)
 	return nil
 }
@@ -143,7 +139,7 @@ func RecordCopies(ctx context.Context, a *client.App, project *compose.Project) 
 		st.Spec = p.stored[st.Key]
 		for _, c := range d.Copies {
 			if c.Consent == plan.ConsentGiven {
-				c.Hash = ""
+				c.Hash, c.Files = "", nil
 				st.Copies = append(st.Copies, c)
 			}
 		}

@@ -474,20 +474,22 @@ func fillDigest(a *client.App, d *draft, useLocal bool) error {
 
 // digestOf hashes a local binary.
 func digestOf(files *filetree.Project, path string) (digest [sha256.Size]byte, err error) {
-	file, err := files.OpenProgram(path)
+	program, err := files.OpenProgram(path)
+	if err != nil {
+		return digest, fmt.Errorf("its file cannot be read: %w", err)
+	}
+	defer program.Close()
+
+	if info := program.Info; !info.Mode().IsRegular() || info.Size() == 0 {
+		return digest, fmt.Errorf("%s is not an executable file (mode %v, %d bytes)",
+			path, info.Mode(), info.Size())
+	}
+
+	file, err := program.Open()
 	if err != nil {
 		return digest, fmt.Errorf("its file cannot be read: %w", err)
 	}
 	defer file.Close()
-
-	info, err := file.Stat()
-	if err != nil {
-		return digest, fmt.Errorf("its file cannot be read: %w", err)
-	}
-	if !info.Mode().IsRegular() || info.Size() == 0 {
-		return digest, fmt.Errorf("%s is not an executable file (mode %v, %d bytes)",
-			path, info.Mode(), info.Size())
-	}
 
 	hash := sha256.New()
 	if _, err := io.Copy(hash, file); err != nil {

@@ -165,7 +165,8 @@ func (l localFiles) warnOfChangedCopies() {
 
 // changedCopies returns local paths of which at least one differs from its deployed copy, or nil.
 func (l localFiles) changedCopies(service localService) (paths []string) {
-	if service.deployed.MayHaveEdit() { // a host has newer files, which `up` here would discard
+	// A host has newer files, which `up` here would discard. After a restore, though, this may be the new host, which sends nothing yet.
+	if service.deployed.HasEdit() || (service.deployed.HasRestoredEdit() && !edits.MayBeHost(l.session.App)) {
 		return nil
 	}
 	if len(service.Sources) == 0 || edits.IsRecorded(l.session.App, service.Name) || l.session.Reveal(service.stored) != nil {

@@ -111,7 +111,7 @@ func (d *draft) signedImages(registers *client.Registers) (digests []string) {
 // isUpToDate reports whether a requested pull would change nothing, because the tag still names the stored revision's image.
 // Unlike a pull, this check does not count against the registry's rate limit.
 func (d *draft) isUpToDate(ctx context.Context, previous *workload.Spec, tags *images.TagResolver) bool {
-	if d.pushed != nil && !d.pullsPast(d.pushed, previous) {
+	if d.pushed != nil && (!d.pullsPast(d.pushed, previous) || tags.IsLost(client.ImageDigest(previous))) {
 		return false
 	}
 

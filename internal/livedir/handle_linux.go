@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/safepath"
 )
 
 // handleFormat has the type and the bytes of a file handle; see name_to_handle_at(2).
@@ -14,7 +16,7 @@ const handleFormat = "%d:%x"
 
 // HandleOf returns the file handle of the directory at a path, which stays the same through renames and reboots.
 func HandleOf(path string) (string, error) {
-	directory, err := Open(path)
+	directory, err := safepath.OpenDirectory(path)
 	if err != nil {
 		return "", err
 	}
@@ -36,9 +38,9 @@ func Locate(path, handle string) (string, error) {
 	}
 
 	// No rename leaves a mount, so what is left of the path leads to the right file system.
-	above, err := Open(filepath.Dir(path))
+	above, err := safepath.OpenDirectory(filepath.Dir(path))
 	for path = filepath.Dir(path); err != nil && path != "/"; path = filepath.Dir(path) {
-		above, err = Open(filepath.Dir(path))
+		above, err = safepath.OpenDirectory(filepath.Dir(path))
 	}
 	if err != nil {
 		return "", err

@@ -6,30 +6,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/fence"
 )
-
-// Open returns an O_PATH descriptor of the directory at an absolute path. It follows no link. It does without openat2, which
-// systemd's RestrictSUIDSGID= forbids.
-func Open(path string) (*os.File, error) {
-	const flags = unix.O_PATH | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
-	fd, err := unix.Open("/", flags, 0)
-	for name := range strings.SplitSeq(path, "/") {
-		if parent := fd; err == nil && name != "" {
-			fd, err = unix.Openat(parent, name, flags, 0)
-			unix.Close(parent)
-		}
-	}
-	if err != nil {
-		return nil, fmt.Errorf("open %s without following links: %w", path, err)
-	}
-	return os.NewFile(uintptr(fd), path), nil
-}
 
 // PathOf returns a path that leads to an open file, whatever has become of its name.
 func PathOf(file *os.File) string { return fmt.Sprint("/proc/self/fd/", file.Fd()) }
@@ -58,7 +41,7 @@ func IsPlaceholder(path string) bool {
 
 // MountGuardAt mounts the guard on the placeholder at a path, unless something is mounted there. It creates nothing.
 func MountGuardAt(path string) error {
-	placeholder, err := Open(path)
+	placeholder, err := safepath.OpenDirectory(path)
 	if err != nil {
 		return err
 	}
@@ -91,7 +74,7 @@ func (d Directory) MountVolumeFrom(root string) error {
 	}
 	defer source.Close()
 
-	guard, err := Open(d.Path)
+	guard, err := safepath.OpenDirectory(d.Path)
 	if err != nil {
 		return err
 	}
@@ -193,7 +176,7 @@ func volumeOwners() (*os.File, error) {
 
 // Unmount detaches the topmost mount at a path. It follows no link, and does not wait for the processes that use the mount.
 func Unmount(path string) error {
-	parent, err := Open(filepath.Dir(path))
+	parent, err := safepath.OpenDirectory(filepath.Dir(path))
 	if err != nil {
 		return err
 	}

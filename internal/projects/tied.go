@@ -26,6 +26,14 @@ func TiedServices(status *api.Status) (list []Tied) {
 		}
 	}
 
+	for _, image := range ImagesOnOneHost(status) {
+		for _, key := range image.Workloads {
+			if alarmed[key] == "" && !image.InRegistry {
+				alarmed[key] = "only " + image.Cells[0] + " has its image so far"
+			}
+		}
+	}
+
 	for _, w := range status.Workloads {
 		switch {
 		case w.NoOtherHost != "":
@@ -35,6 +43,16 @@ func TiedServices(status *api.Status) (list []Tied) {
 		}
 	}
 	return list
+}
+
+// ImagesOnOneHost returns the pushed images of services that have yet to reach a second host, if there is one that can take them.
+func ImagesOnOneHost(status *api.Status) []api.PushedImage {
+	return slices.DeleteFunc(slices.Clone(status.Images), func(image api.PushedImage) bool {
+		canCopy := func(c api.CellInfo) bool {
+			return c.ID != image.Cells[0] && c.State == api.MemberAlive && !c.Drained && len(c.Runtimes) > 0
+		}
+		return len(image.Workloads) == 0 || len(image.Cells) != 1 || !slices.ContainsFunc(status.Cells, canCopy)
+	})
 }
 
 // IsTied reports whether one of the [TiedServices] uses a volume.

@@ -1,7 +1,6 @@
 package safepath
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -49,54 +48,29 @@ func ResolveRootLinks(path string) (string, error) {
 
 // rootLink returns the target of an entry in a directory if that is a link of root's, or "".
 func rootLink(directory, name string) string {
-	parent, err := OpenDirectory(directory)
+	parent, err := Pin(directory)
 	if err != nil {
 		return ""
 	}
 	defer parent.Close()
 
-	fd, err := unix.Openat(int(parent.Fd()), name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	entry, err := parent.Child(name)
 	if err != nil {
 		return ""
 	}
-	defer unix.Close(fd)
+	defer entry.Close()
 
-	var target [unix.PathMax]byte
-	size, err := unix.Readlinkat(fd, "", target[:])
-	if err != nil { // it is not a link
-		return ""
-	}
-
-	var link, above unix.Stat_t
 	var system unix.Statfs_t
-	if cmp.Or(unix.Fstat(fd, &link), unix.Fstat(int(parent.Fd()), &above), unix.Fstatfs(fd, &system)) != nil {
+	link, err := parent.describeLink(entry)
+	if err != nil || unix.Fstatfs(int(entry.file.Fd()), &system) != nil { // usually it is no link
 		return ""
 	}
 
-	// Whoever can write to a directory can move one of root's links there. On a share, the server chooses the owners.
-	othersCanWrite := above.Uid != 0 || above.Mode&0o002 != 0 || (above.Mode&0o020 != 0 && above.Gid != 0)
-	if link.Uid != 0 || othersCanWrite || IsRemote(&system) {
+	// On a share, the server chooses the owners.
+	if link.Owner != 0 || link.IsMovable || IsRemote(&system) {
 		return ""
 	}
-	return string(target[:size])
-}
-
-// OpenResolved opens a file or a directory for reading. It fails with ELOOP if a link has taken the place of any part of the
-// path, except where openat2(2) is unavailable. It does not wait for a pipe.
-func OpenResolved(path string) (*os.File, error) {
-	how := unix.OpenHow{
-		Flags:   unix.O_RDONLY | unix.O_CLOEXEC | unix.O_NOFOLLOW | unix.O_NONBLOCK | unix.O_NOCTTY,
-		Resolve: unix.RESOLVE_NO_SYMLINKS,
-	}
-
-	fd, err := unix.Openat2(unix.AT_FDCWD, path, &how)
-	if err == unix.ENOSYS || err == unix.EPERM { // before Linux 5.6, or under an old seccomp filter
-		fd, err = unix.Open(path, int(how.Flags), 0)
-	}
-	if err != nil {
-		return nil, &os.PathError{Op: "open", Path: path, Err: err}
-	}
-	return os.NewFile(uintptr(fd), path), nil
+	return link.Text
 }
 
 // NameOf returns the path of an open file as the mount table spells it. That differs from the name that opened the file after

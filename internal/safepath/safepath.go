@@ -4,6 +4,8 @@
 //
 // A world-writable directory with the sticky bit, such as /tmp, is allowed, because users cannot replace each other's
 // entries in it.
+//
+// All other paths, which another account or a container can change, are read through a [Handle].
 package safepath
 
 import "os"

@@ -25,7 +25,7 @@ func (u Users) OpenFile(path string) (*os.File, string, error) {
 		return nil, "", err
 	}
 
-	file, err := OpenResolved(real)
+	file, err := os.OpenFile(real, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {
 		return nil, "", err
 	}
@@ -145,43 +145,6 @@ func (u Users) String() string {
 		names[i] = fmt.Sprintf("uid %d", uid)
 	}
 	return strings.Join(names, " or ")
-}
-
-// OpenDirectory opens a directory that an untrusted user controls. It fails with ELOOP if any part of the path is a
-// symbolic link, so the caller resolves the part that it trusts.
-func OpenDirectory(path string) (*os.File, error) {
-	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
-	fd, err := unix.Openat2(unix.AT_FDCWD, path, &how)
-	if err != nil {
-		return nil, &os.PathError{Op: "open without following links", Path: path, Err: err}
-	}
-
-	return os.NewFile(uintptr(fd), path), nil
-}
-
-// ErrSpecialFile means that a path is a socket, a pipe or a device.
-var ErrSpecialFile = errors.New("neither a directory nor a regular file")
-
-// OpenMountSource is like OpenDirectory, but also accepts a regular file.
-func OpenMountSource(path string) (*os.File, error) {
-	// An automounter acts only if a directory is asked for.
-	directory, err := OpenDirectory(path)
-	if !errors.Is(err, unix.ENOTDIR) {
-		return directory, err
-	}
-
-	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
-	fd, err := unix.Openat2(unix.AT_FDCWD, path, &how)
-	if err != nil {
-		return nil, &os.PathError{Op: "open without following links", Path: path, Err: err}
-	}
-
-	var stat unix.Stat_t
-	if err := unix.Fstat(fd, &stat); err != nil || stat.Mode&unix.S_IFMT != unix.S_IFREG {
-		unix.Close(fd)
-		return nil, &os.PathError{Op: "open", Path: path, Err: cmp.Or(err, ErrSpecialFile)}
-	}
-	return os.NewFile(uintptr(fd), path), nil
 }
 
 // MakeDirectory durably creates a directory with mode 0755 in parent, unless the name exists. owner is its user and group.

@@ -9,6 +9,3 @@ import (
 
 // OpenFile fails, because only a Linux host has policy files to trust.
 func (u Users) OpenFile(string) (*os.File, string, error) { return nil, "", errors.ErrUnsupported }
-
-// OpenResolved opens a file or a directory for reading.
-func OpenResolved(path string) (*os.File, error) { return os.Open(path) }

@@ -3,8 +3,8 @@ package api
 // Alarms about workloads.
 var (
 	AlarmEditNeedsRestart = defineAlarm("edit-needs-restart",
-		"A container still has old files, because an earlier version of Colloid started it, and it cannot take edits while it runs.",
-		"Restart the service once, with `colloid restart`.")
+		"A running container cannot take an edit: a mounted script or program has changed, or an earlier version of Colloid started the container.",
+		"Restart the service with `colloid restart`.")
 
 	AlarmEditUndelivered = defineAlarm("edit-undelivered",
 		"The cluster has had an edit of a service's files for 15 minutes, but one of its containers still has the old files.",

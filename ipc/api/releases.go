@@ -91,6 +91,10 @@ type KeptSecrets struct {
 type PushedImage struct {
 	Digest string   `json:"digest"` // sha256:HEX
 	Cells  []string `json:"cells"`  // the live cells that have a complete copy
+	// Workloads has the keys of the services that run the image now.
+	Workloads []string `json:"workloads,omitempty"`
+	// InRegistry is set if a move has taken the image from Docker, and a host can also pull it from its registry.
+	InRegistry bool `json:"in_registry,omitempty"`
 	// Copying is the progress of the second copy, while that is being made.
 	Copying Fetch `json:"copying,omitzero"`
 }

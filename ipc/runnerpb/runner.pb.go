@@ -2901,6 +2901,7 @@ type Instance struct {
 	Edit               uint64                 `protobuf:"fixed64,245,opt,name=edit,proto3" json:"edit,omitempty"`                                                        // workload.Spec.EditID of the files that it has, or will start with
 	EditError          string                 `protobuf:"bytes,246,opt,name=edit_error,json=editError,proto3" json:"edit_error,omitempty"`                               // why it does not have the files of the last Start; one line
 	TakesNoEdits       bool                   `protobuf:"varint,247,opt,name=takes_no_edits,json=takesNoEdits,proto3" json:"takes_no_edits,omitempty"`                   // an earlier version has started its container
+	OldProgram         string                 `protobuf:"bytes,260,opt,name=old_program,json=oldProgram,proto3" json:"old_program,omitempty"`                            // the path of an edited program that the container gets only at its next start
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -3087,6 +3088,13 @@ func (x *Instance) GetTakesNoEdits() bool {
 		return x.TakesNoEdits
 	}
 	return false
+}
+
+func (x *Instance) GetOldProgram() string {
+	if x != nil {
+		return x.OldProgram
+	}
+	return ""
 }
 
 // Listing closes the list that follows Hello or List: instances not named do not exist.
@@ -3395,7 +3403,7 @@ const file_runner_proto_rawDesc = "" +
 	"\tpublished\x18\x03 \x01(\x04R\tpublished\"5\n" +
 	"\x05Range\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xd9\x05\n" +
+	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xfb\x05\n" +
 	"\bInstance\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x120\n" +
@@ -3422,7 +3430,9 @@ const file_runner_proto_rawDesc = "" +
 	"\x04edit\x18\xf5\x01 \x01(\x06R\x04edit\x12\x1e\n" +
 	"\n" +
 	"edit_error\x18\xf6\x01 \x01(\tR\teditError\x12%\n" +
-	"\x0etakes_no_edits\x18\xf7\x01 \x01(\bR\ftakesNoEdits\"\x1f\n" +
+	"\x0etakes_no_edits\x18\xf7\x01 \x01(\bR\ftakesNoEdits\x12 \n" +
+	"\vold_program\x18\x84\x02 \x01(\tR\n" +
+	"oldProgram\"\x1f\n" +
 	"\aListing\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"7\n" +
 	"\rStartFragment\x12\x12\n" +

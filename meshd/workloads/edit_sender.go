@@ -74,15 +74,13 @@ func (e *edits) obstacle(view *workloadView) string {
 		return "it is no container with files"
 	}
 
-	// A restart is no update. If it has failed, the files may be the cause, and an edit makes the cells try it again.
+	// A restart is no update. If either has failed, the files may be the cause, and an edit makes the cells try it again.
 	isNew := !e.views.hasBeenGood(view, view.wanted)
 	isUpdating := isNew && view.wanted.Replicas > 0 && e.rollouts.onTrial(view)
 	switch {
 	case isNew && view.held:
 		return "its last update has been rolled back"
-	case isUpdating && view.rolloutFailure != nil:
-		return "its last update has failed"
-	case isUpdating:
+	case isUpdating && view.rolloutFailure == nil:
 		return "it is being updated"
 	}
 	return ""

@@ -164,6 +164,11 @@ func (r *reporter) editAlarms(view *workloadView, add func(api.Alarm)) {
 		add(api.AlarmEditNeedsRestart.Warning(text, "Restart it once, with "+restart+".").ForWorkload(view.key).Everywhere())
 	}
 
+	if at := slices.IndexFunc(view.local, func(l *localInstance) bool { return l.actual.OldProgram != "" }); at >= 0 {
+		text := fmt.Sprintf("%s still has its old %s, because a program cannot be replaced while it may be running", view.name, view.local[at].actual.OldProgram)
+		add(api.AlarmEditNeedsRestart.Warning(text, "Restart it with "+restart+".").ForWorkload(view.key).ForItem("program"))
+	}
+
 	for _, l := range view.local {
 		if l.lacksEditSince == 0 || l.actual.TakesNoEdits || r.host.Now().Sub(l.lacksEditSince) < editAlarmAfter {
 			continue

@@ -56,14 +56,16 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 	}
 
 	id := blobs.ID{Workload: name, Digest: digest}
+	put := s.bodies.Put
 	if request.IsEdit {
 		if err := s.bodies.CheckEditQuota(id, len(sealed)); err != nil {
 			reply(controller.Failure(api.ErrorQuota, err.Error()))
 			return
 		}
+		put = s.bodies.PutEdit
 	}
 
-	s.bodies.Put(id, sealed, func(soleCopy bool, err error) {
+	put(id, sealed, func(soleCopy bool, err error) {
 		if err != nil {
 			done = s.host.WriteFailure(request.Key, err)
 		} else if soleCopy {

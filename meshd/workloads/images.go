@@ -24,7 +24,7 @@ func ImagesInUse(o *Orchestrator) (needed map[[32]byte]bool, known bool) {
 
 	need := func(spec *workload.Spec) {
 		if spec != nil {
-			needed[spec.ImageDigest] = true
+			needed[spec.ImageDigest], needed[spec.ImageInRegistry()] = true, true
 		}
 	}
 
@@ -56,6 +56,25 @@ func ImagesInUse(o *Orchestrator) (needed map[[32]byte]bool, known bool) {
 	}
 
 	return needed, true
+}
+
+// ImageUsers returns the keys of the services that are meant to run an image. inRegistry is set if a host can pull the image for all of them.
+func ImageUsers(o *Orchestrator, image [32]byte) (keys []string, inRegistry bool) {
+	inRegistry = true
+	for key, view := range o.views.workloads {
+		spec := view.spec
+		if spec == nil || spec.ImageDigest != image {
+			continue
+		}
+
+		inRegistry = inRegistry && spec.ImageInRegistry() != image
+		if !spec.Job {
+			keys = append(keys, key)
+		}
+	}
+
+	slices.Sort(keys)
+	return keys, inRegistry && len(keys) > 0
 }
 
 // undoTarget returns the newest earlier revision that was good and has another image. If none is known to be good, it

@@ -38,7 +38,9 @@ type Job struct {
 	Files   []workload.File // files to provide to the instance
 	Secrets []string        // must never be written to disk
 	Image   image.Config    // a container's image configuration, set by Fetch
-	Cell    uint64
+	// ImageDigest is the digest under which Fetch has found that image. For a moved image, it may differ from that of Spec.
+	ImageDigest [32]byte
+	Cell        uint64
 	// HostMounts are a container's directories and files of the host. The nested ones follow their parent.
 	HostMounts []sandbox.Mount
 	// VolumeRoot has one directory for each volume. HoldVolumes sets it. volumed can redirect that path at any time, so

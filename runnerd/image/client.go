@@ -223,6 +223,12 @@ func (c *Client) ensure(ctx context.Context, reference string, digest [32]byte, 
 	return config, err
 }
 
+// Has reports whether an image is stored. It reports false if the store does not answer.
+func (c *Client) Has(ctx context.Context, digest [32]byte) bool {
+	_, _, err := c.find(ctx, digest)
+	return err == nil
+}
+
 // jitter spreads out the registry requests that follow a failover.
 func (c *Client) jitter(ctx context.Context) error {
 	if c.options.JitterMax <= 0 {

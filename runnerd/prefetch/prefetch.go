@@ -91,9 +91,11 @@ type answer struct {
 
 // pin protects a prefetched image from pruning.
 type pin struct {
-	digest [32]byte
-	until  time.Time
+	digests [2][32]byte // the host has one of them; see workload.Spec.ImageInRegistry
+	until   time.Time
 }
+
+func (p pin) has(digest [32]byte) bool { return slices.Contains(p.digests[:], digest) }
 
 // New returns an empty queue.
 func New(host Host, log *audit.Log) *Queue {
@@ -113,7 +115,7 @@ func (q *Queue) Add(from audit.Source, job *backend.Job) {
 
 	maps.DeleteFunc(q.pins, func(_ backend.InstanceID, p pin) bool { return now.After(p.until) })
 	if _, known := q.pins[job.ID]; known || len(q.pins) < pinsMax {
-		q.pins[job.ID] = pin{job.Spec.ImageDigest, now.Add(pinLifetime)}
+		q.pins[job.ID] = pin{[2][32]byte{job.Spec.ImageDigest, job.Spec.ImageInRegistry()}, now.Add(pinLifetime)}
 	}
 	if r := q.requests[job.ID]; r != nil {
 		r.awaited = true
@@ -301,7 +303,7 @@ func (q *Queue) Disconnected() {
 	end := time.Now().Add(pinGrace)
 	for id, p := range q.pins {
 		if p.until.After(end) {
-			q.pins[id] = pin{p.digest, end}
+			q.pins[id] = pin{p.digests, end}
 		}
 	}
 }
@@ -309,7 +311,7 @@ func (q *Queue) Disconnected() {
 // Pinned reports whether an image or module was prefetched and is still desired.
 func (q *Queue) Pinned(digest [32]byte) bool {
 	for _, p := range q.pins {
-		if p.digest == digest && time.Now().Before(p.until) {
+		if p.has(digest) && time.Now().Before(p.until) {
 			return true
 		}
 	}
@@ -325,7 +327,7 @@ func (q *Queue) Unpin(id backend.InstanceID) { delete(q.pins, id) }
 // Removed notifies meshd that an operator has deleted a prefetched image.
 func (q *Queue) Removed(digest [32]byte) {
 	for id, p := range q.pins {
-		if p.digest == digest {
+		if p.has(digest) {
 			q.Unpin(id)
 			if q.requests[id] == nil {
 				q.answer(id, errors.New("the image was removed here by an operator"))

@@ -150,13 +150,31 @@ func (s *fileStore) install(c *Config, f placedFile, staged string) error {
 	return err
 }
 
-// rewrite changes a file that is a mount of its own, and therefore cannot get another inode. It leaves a program as it is,
-// because a shell reads its script while that runs.
-func (s *fileStore) rewrite(c *Config, f placedFile) error {
-	const shebang = "#!"
+// programMarks begin a script and an ELF file.
+var programMarks = []string{"#!", "\x7fELF"}
 
-	stat, _ := s.stat(f.name)
-	if (stat.Mode|f.Mode)&0o111 != 0 || bytes.HasPrefix(f.Content, []byte(shebang)) {
+// IsProgram reports whether a file with some content waits for the container's next start if it is a mount of its own. A shell reads
+// its script while that runs, and the kernel maps a binary. The mode says nothing: many certificates have the mode 755.
+func IsProgram(content []byte) bool {
+	return slices.ContainsFunc(programMarks, func(mark string) bool { return bytes.HasPrefix(content, []byte(mark)) })
+}
+
+// hasProgram reports whether the store's file with a name is a program.
+func (s *fileStore) hasProgram(name string) bool {
+	file, err := s.openFile(name, unix.O_RDONLY)
+	if err != nil {
+		return false // the attempt to write reports that
+	}
+	defer file.Close()
+
+	head := make([]byte, 4)
+	size, _ := file.Read(head)
+	return IsProgram(head[:size])
+}
+
+// rewrite changes a file that is a mount of its own, and therefore cannot get another inode. It leaves a program as it is.
+func (s *fileStore) rewrite(c *Config, f placedFile) error {
+	if IsProgram(f.Content) || s.hasProgram(f.name) {
 		return nil
 	}
 
@@ -165,10 +183,6 @@ func (s *fileStore) rewrite(c *Config, f placedFile) error {
 		return err
 	}
 	defer file.Close()
-
-	if beginsWith(file, []byte(shebang)) {
-		return nil
-	}
 
 	// The room is taken first, so that a lack of it leaves the old content.
 	size := int64(len(f.Content))

@@ -98,13 +98,17 @@ func TestUpdateOfFiles(t *testing.T) {
 	}
 }
 
-func TestExecutableWaitsForTheNextStart(t *testing.T) {
-	before, after := filesOf("/a=old"), filesOf("/a=new")
-	before[0].Mode, after[0].Mode = 0o755, 0o755
+func TestOnlyAProgramWaitsForTheNextStart(t *testing.T) {
+	for _, c := range []struct{ before, after, want string }{
+		{"old", "new", "new"}, {"#!old", "#!new", "#!old"}, {"#!old", "new", "#!old"}, {"old", "#!new", "old"}, {"\x7fELF1", "\x7fELF2", "\x7fELF1"},
+	} {
+		before, after := filesOf("/a="+c.before), filesOf("/a="+c.after)
+		before[0].Mode, after[0].Mode = 0o755, 0o755
 
-	s := newTestStore(t, before)
-	if err := s.update(&s.config, after); err != nil || s.String() != "/0=old" {
-		t.Errorf("%q, %v", s, err)
+		s := newTestStore(t, before)
+		if err := s.update(&s.config, after); err != nil || s.String() != "/0="+c.want {
+			t.Errorf("%q in place of %q: %q, %v", c.after, c.before, s, err)
+		}
 	}
 }
 

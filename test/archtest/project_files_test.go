@@ -11,7 +11,7 @@ import (
 )
 
 // fileReaders matches the functions that open or list a file and follow any link. Standard input is no file.
-var fileReaders = regexp.MustCompile(`^os\.(Open\w*|ReadFile|ReadDir|Readlink|DirFS|CopyFS)$|^filepath\.(Walk\w*|Glob)$|\.ReadInput$`)
+var fileReaders = regexp.MustCompile(`^os\.(Open\w*|ReadFile|ReadDir|Readlink|DirFS|CopyFS)$|^filepath\.(Walk\w*|Glob)$|\.ReadInput$|^safepath\.(Follow|Pin|ReadRegular)$`)
 
 // otherFiles lists the parts of the CLI that read files by themselves, and why no project can choose those files.
 var otherFiles = map[string]string{
@@ -19,6 +19,7 @@ var otherFiles = map[string]string{
 	"cli/host/":                     "the state and the settings of the local cell",
 	"cli/compose/live.go":           "only whether a mounted directory has a file",
 	"cli/docker/movedlist/":         "the host's list and links",
+	"cli/edits/source.go":           "the recorded sources, whose content it gets from filetree",
 	"cli/edits/host.go":             "the host's records and its pinned key",
 	"cli/asroot/lock_linux.go":      "the host's locks",
 	"cli/docker/engine/":            "Docker's settings",

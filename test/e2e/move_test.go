@@ -152,6 +152,12 @@ func TestMoveSurvivesAFaultAtEachStep(t *testing.T) {
 		isBackInDocker()
 	})
 
+	h.step("a program of the host writes after the last pass", func() {
+		h.moveUntil("events")
+		h.resumeMove("touch "+dockerDataRoot+"/volumes/shop_db/_data/late", "has changed since it was copied", "Docker has it as before")
+		isBackInDocker()
+	})
+
 	h.step("abandon after a kill", func() {
 		h.moveUntil("events")
 		h.resumeMove("kill -KILL " + pid)

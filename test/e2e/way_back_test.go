@@ -205,8 +205,10 @@ func TestWayBackReturnsEveryFileWithItsRights(t *testing.T) {
 		h.asAdmin("cd wiki; " + adviceIn(t, refusal, "--only") + "; sudo docker compose up -d\n" + hasOnlyPhoto)
 	})
 
-	h.step("a copy is out of date once the project has run again", func() {
-		h.asAdmin("cd wiki; colloid stop; colloid volumes detach; colloid start; colloid delete -p wiki")
-		h.expectAs("admin", 1, "colloid moved rm wiki", "current files of wiki-db", "current files of wiki-library")
+	h.step("a copy is out of date once a one-off job has written to its volume", func() {
+		h.asAdmin("cd wiki; colloid stop; colloid volumes detach; colloid run --rm --no-deps --attach=false -T db touch /db/later; colloid delete -p wiki")
+		if said := h.expectAs("admin", 1, "colloid moved rm wiki", "current files of wiki-db"); strings.Contains(said, "current files of wiki-library") {
+			t.Errorf("an unchanged volume is refused:\n%s", said)
+		}
 	})
 }

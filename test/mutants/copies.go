@@ -11,20 +11,32 @@ var copyMutants = []mutant{
 	{
 		name:  "copy-is-sent-half-written",
 		file:  "cli/edits/timer.go",
-		edits: []edit{{"now.Sub(r.SeenAt) >= restMin", "true"}},
+		edits: []edit{{"now.Sub(seen.Since) < restMin", "false"}},
 		suite: suite{"cli/workloads/commandtest", "TestTimerSendsWhatHasRested"},
 	},
 	{
 		name:  "copy-undoes-a-rollback",
 		file:  "cli/edits/sender.go",
-		edits: []edit{{"r.Hash, r.SentIn = r.hash, hex.EncodeToString(digest[:])", "r.SentIn = hex.EncodeToString(digest[:])"}},
+		edits: []edit{{"r.noteEdit(digest)", "_ = r"}},
 		suite: suite{"cli/workloads/commandtest", "TestRollbackStaysUntilTheNextEdit"},
 	},
 	{
 		name:  "copy-follows-a-new-link",
 		file:  "cli/edits/source.go",
-		edits: []edit{{"now.Resolved != c.Resolved && !mayHaveMoved(c, now)", "false"}},
+		edits: []edit{{"!mayHaveMoved(*c, found, links)", "links == nil"}},
 		suite: suite{"cli/workloads/commandtest", "TestLinkMayMoveWithinItsTargetsDirectory"},
+	},
+	{
+		name:  "copy-follows-a-strangers-link",
+		file:  "cli/edits/source.go",
+		edits: []edit{{"link.Owner != found.Owner() && ", "false && "}},
+		suite: suite{"cli/workloads/commandtest", "TestOnlyRootChoosesWhichOfRootsFilesIsSent"},
+	},
+	{
+		name:  "copy-undoes-a-deploy",
+		file:  "cli/edits/merge.go",
+		edits: []edit{{"err == nil && w.isDeployedElsewhere(releases)", "releases == nil"}},
+		suite: suite{"cli/workloads/commandtest", "TestCopyWaitsIfADeployHasChangedTheSameFile"},
 	},
 	{
 		name:  "copy-is-signed-on-the-daemons-word",

@@ -73,8 +73,8 @@ var editMutants = []mutant{
 	},
 	{
 		name:  "edit-takes-the-whole-quota",
-		file:  "meshd/workloads/blobs/body.go",
-		edits: []edit{{"size > smallEditMax && all > Quota", "size > smallEditMax && all > 2*Quota"}},
+		file:  "meshd/workloads/blobs/quota.go",
+		edits: []edit{{"quota -= quota / 4", ""}},
 		suite: suite{"test/sim", "TestLargeEditsLeaveRoomForSmallOnes"},
 	},
 	{
@@ -106,8 +106,8 @@ var editMutants = []mutant{
 	{
 		name:  "edit-rewrites-a-running-program",
 		file:  "runnerd/sandbox/files_update.go",
-		edits: []edit{{"(stat.Mode|f.Mode)&0o111 != 0", "stat.Mode == 0"}},
-		suite: suite{"runnerd/sandbox", "TestExecutableWaitsForTheNextStart"},
+		edits: []edit{{" || s.hasProgram(f.name)", ""}},
+		suite: suite{"runnerd/sandbox", "TestOnlyAProgramWaitsForTheNextStart"},
 	},
 }
 

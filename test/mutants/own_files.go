@@ -19,7 +19,7 @@ var ownFileMutants = []mutant{
 	{
 		name:  "own-link-of-a-container-is-followed",
 		file:  "internal/safepath/links_linux.go",
-		edits: []edit{{"link.Uid != 0 || ", ""}},
+		edits: []edit{{"link.Owner != 0 || ", ""}},
 		suite: hostPaths,
 	},
 	{
@@ -36,7 +36,7 @@ var ownFileMutants = []mutant{
 	},
 	{
 		name:  "own-moved-link-of-root-is-followed",
-		file:  "internal/safepath/links_linux.go",
+		file:  "internal/safepath/handle_linux.go",
 		edits: []edit{{"above.Uid != 0 || ", ""}},
 		suite: hostPaths,
 	},
@@ -91,7 +91,7 @@ var ownFileMutants = []mutant{
 	{
 		name:  "own-import-reads-by-name",
 		file:  "cli/filetree/data.go",
-		edits: []edit{{"file, err := parent.root.OpenFile(base, ", "_, _ = parent, base\n\tfile, err := os.OpenFile(filepath.Join(d.Root, e.Name), "}},
+		edits: []edit{{"h, err := parent.Child(base)", "_ = parent\n\th, _, err := safepath.Follow(filepath.Join(d.Root, path.Dir(e.Name), base))"}},
 		suite: hostImports,
 	},
 	{

@@ -176,6 +176,7 @@ func prevailing(r crdt.Register) (value []byte, dots uint64, isSingle bool) {
 type editConduct struct {
 	IgnoresEdits bool   // it drops them, and does not tell meshd
 	EditError    string // if set, running containers fail to take their files
+	OldProgram   string // if set, they report that program as waiting for a restart
 }
 
 // edit gives an instance the files of a start command, if those differ from its own.

@@ -9,9 +9,12 @@ import (
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trusttest"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/blobs"
 )
@@ -312,35 +315,96 @@ func TestSenderRaisesAlarms(t *testing.T) {
 	}
 }
 
+// storeBody stores the files of a deploy or an edit, which differ from all others.
+func storeBody(t *testing.T, w *World, key string, isEdit bool, size int) (response cell.Response) {
+	content := fmt.Append(make([]byte, size-32), w.now)
+	plain, _ := workload.EncodeEnvironment(&workload.Environment{Files: []workload.File{{Path: editedPath, Content: content}}})
+	request := api.EnvironmentRequest{Store: true, IsEdit: isEdit, Key: key, Plain: plain}
+	w.Node(0).Command(cell.Request{Code: api.CodeEnvironment, Payload: request.Append(nil)}, func(r cell.Response) { response = r })
+	run(t, w, time.Second)
+	return response
+}
+
 func TestLargeEditsLeaveRoomForSmallOnes(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 1})
-	store := func(n, size int) (response cell.Response) {
-		content := fmt.Append(make([]byte, size-8), n)
-		plain, _ := workload.EncodeEnvironment(&workload.Environment{Files: []workload.File{{Path: editedPath, Content: content}}})
-		request := api.EnvironmentRequest{Store: true, IsEdit: true, Key: editedKey, Plain: plain}
-		w.Node(0).Command(cell.Request{Code: api.CodeEnvironment, Payload: request.Append(nil)}, func(r cell.Response) { response = r })
-		run(t, w, time.Second)
-		return response
+	expect := func(key string, isEdit bool, size int) {
+		t.Helper()
+		if r := storeBody(t, w, key, isEdit, size); r.Status != api.OK {
+			t.Fatalf("%d bytes for %s: %s", size, key, r.Text)
+		}
 	}
 
-	const fitting = blobs.Quota/workload.FileSizeMax - 1
-	for n := range fitting + 1 {
-		if r := store(n, workload.FileSizeMax); (r.Errno == api.ErrorQuota) != (n == fitting) {
-			t.Fatalf("large edit %d: %d %s", n, r.Errno, r.Text)
+	// One site keeps changing, and then many do.
+	for range 20 {
+		expect(editedKey, true, workload.FileSizeMax)
+	}
+	for n := 0; storeBody(t, w, fmt.Sprint("spread.site", n), true, workload.FileSizeMax).Errno != api.ErrorQuota; n++ {
+		if n > blobs.Quota/workload.FileSizeMax {
+			t.Fatal("edits have no limit")
 		}
 	}
 
 	for n := range 20 {
-		if r := store(n, 512<<10); r.Status != api.OK {
-			t.Fatalf("small edit %d: %s", n, r.Text)
-		}
+		expect(fmt.Sprint("spread.proxy", n), true, 1000<<10)
 	}
+	expect("spread.blog", false, workload.FileSizeMax)
 
 	run(t, w, 15*time.Minute)
-	if r := store(fitting, workload.FileSizeMax); r.Status != api.OK {
-		t.Errorf("after the grace period: %s", r.Text)
+	expect("spread.shop", true, workload.FileSizeMax)
+}
+
+// The key of the docker link has all projects of a host.
+func TestEditsLeaveTheQuotaOfADeployKeyToItsOtherProjects(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	w := form(t, Options{Seed: 1, Cells: 1})
+	root := trusttest.Key("root")
+	n := w.Node(0)
+	n.Input(func(now clock.Instant) { n.cell.Do(now, func() { n.cell.Authority().SetPin(root, nil) }) })
+	for _, s := range trusttest.Roster("root", trust.ID(w.cluster), 1, "web") {
+		n.Command(cell.Request{Code: api.CodeStatement, Payload: s.Encode()}, func(cell.Response) {})
+	}
+	run(t, w, time.Minute)
+	if n.cell.Authority().QuotaOf("web-site") == nil {
+		t.Fatal("no deploy key has the name")
+	}
+
+	const size = 7 << 20
+	for range 10 {
+		storeBody(t, w, "spread.web-site", true, size)
+	}
+	for _, isEdit := range []bool{true, false} {
+		if r := storeBody(t, w, "spread.web-shop", isEdit, size); r.Status != api.OK {
+			t.Errorf("an edit: %v: %s", isEdit, r.Text)
+		}
+	}
+}
+
+func TestEditReachesAFailedReleaseWhichTriesAgain(t *testing.T) {
+	t.Parallel()
+	w := newEditWorld(t)
+	w.Apply(Fault{Verb: Write, Key: editedKey, Replicas: 2, Image: programRegistry + imageCrashes, Shape: Shape{Files: true}})
+	hasFailed := func() bool { return new(w.Node(0).status()).HasAlarm(api.AlarmWorkloadUpdateFailed) }
+	until(t, w.World, time.Hour, "the failure", hasFailed)
+
+	w.expectObstacle(0, "")
+	corrected := w.edit(0, "corrected")
+	until(t, w.World, time.Minute, "another attempt with the files", func() bool {
+		return !hasFailed() && slices.ContainsFunc(w.containers(), func(i *instance) bool { return i.runs.EnvironmentDigest == corrected.EnvironmentDigest })
+	})
+}
+
+func TestEditedProgramRaisesAnAlarm(t *testing.T) {
+	t.Parallel()
+	w := newEditWorld(t)
+	n := w.containers()[0].node
+	n.host.OldProgram = "/entrypoint.sh"
+	w.edit(0, "edited")
+	w.run(time.Minute)
+	if state := n.editState(editedKey); !alarmed(t, n, "still has its old /entrypoint.sh") || state.Pending+state.NeedsRestart > 0 {
+		t.Errorf("%+v, and the alarms %v", state, n.status().Alarms)
 	}
 }
 

@@ -155,7 +155,8 @@ func (h *host) actual(i *instance) runstate.Actual {
 	return runstate.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
 		Reason: reason, AwaitsWithdrawal: i.awaitsWithdrawal,
 		Address: h.node.bpfd.address(i), OOMKills: i.oomKills, Edit: i.edit, EditError: h.EditError, TakesNoEdits: i.takesNoEdits,
-		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
+		OldProgram: h.OldProgram,
+		Restarts:   i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
 }
 
 func (h *host) report(i *instance) {

@@ -224,7 +224,14 @@ func (c *confined) imagesOf(workloads []api.WorkloadStatus, all []api.PushedImag
 		}
 	}
 
-	return keep(all, func(i api.PushedImage) bool { return isNamed[i.Digest] }), nil
+	isOwn := func(key string) bool {
+		return slices.ContainsFunc(workloads, func(w api.WorkloadStatus) bool { return w.Key == key })
+	}
+	own := keep(all, func(i api.PushedImage) bool { return isNamed[i.Digest] })
+	for i := range own {
+		own[i].Workloads = keep(own[i].Workloads, isOwn) // another project may run the same image
+	}
+	return own, nil
 }
 
 // askAnAdmin replaces a text that may name other projects.

@@ -28,7 +28,7 @@ var shownFields = map[string]string{
 		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes Devices CPUMillicores MemoryMiB LimitsEnforced " +
 		"Forbidden Instances CPUPercent MemoryPercent DiskPercent VolumeSpaceMiB",
 	"api.NetworkInfo": "Reach Scope Translated",
-	"api.PushedImage": "Digest Cells Copying",
+	"api.PushedImage": "Digest Cells Workloads InRegistry Copying",
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
 		"WasGood Stopped Release Restoring FromDocker VolumeGroup EveryCell RouteProblem HeldRequests ClosesPorts " +

@@ -2,16 +2,13 @@ package hostsetup
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
-	"colloid.net/cli/compose"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
@@ -26,30 +23,48 @@ func (r *removal) checkReturned(ctx context.Context, s *client.Session) (refusal
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "%w", err)
 	}
-	lastRun, err := r.lastRun(s)
-	if err != nil {
-		return nil, err
-	}
 
-	isCurrent := func(volume string) bool {
-		isLease := strings.HasSuffix(volume, "-lease") && r.sourceOf(volume) == "" // it has no files
-		return isLease || returned[volume].After(lastRun)
-	}
 	for _, v := range r.status.Volumes {
 		if !r.hasGroup(v.Name) {
 			continue
 		}
 
-		members, err := volumes.MountedMembers(ctx, s, r.status, v.Name)
+		stale, err := r.staleMembers(ctx, s, v.Name, returned)
 		if err != nil {
 			message := fmt.Sprintf("cannot tell whether Docker has the current files of %s: %v\n  See `colloid volumes`.", v.Name, err)
 			refusals = append(refusals, accept.Refusal{Name: accept.Exported, Message: message})
 		}
-		if stale := slices.DeleteFunc(members, isCurrent); len(stale) > 0 {
+		if len(stale) > 0 {
 			refusals = append(refusals, accept.Refusal{Name: accept.Exported, Message: r.describeExport(v.Name, stale)})
 		}
 	}
 	return refusals, nil
+}
+
+// staleMembers returns the volumes of a group that have not been copied back, or that have changed since.
+func (r *removal) staleMembers(ctx context.Context, s *client.Session, group string, returned movedlist.Returned) (stale []string, _ error) {
+	members, err := volumes.MountedMembers(ctx, s, r.status, group)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, volume := range members {
+		if isLease := strings.HasSuffix(volume, "-lease") && r.sourceOf(volume) == ""; isLease { // it has no files
+			continue
+		}
+
+		var hash string
+		if returned[volume] != "" {
+			hash, err = volumes.HashFiles(ctx, s, group, volume)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if hash == "" || hash != returned[volume] {
+			stale = append(stale, volume)
+		}
+	}
+	return stale, nil
 }
 
 // hasGroup reports whether a group, such as shop-db-0, may have the project's data. A group is named after one of its volumes.
@@ -57,22 +72,6 @@ func (r *removal) hasGroup(name string) bool {
 	group, _ := workload.SplitVolumeGroup(name)
 	isUsed := slices.ContainsFunc(r.status.Workloads, func(w api.WorkloadStatus) bool { return w.VolumeGroup == group })
 	return r.sourceOf(group) != "" || (r.isOwnName(group) && !isUsed)
-}
-
-// lastRun returns when this host has last seen a change of one of the project's containers. A copy from before that is out of date.
-func (r *removal) lastRun(s *client.Session) (last time.Time, _ error) {
-	var events []api.Event
-	if err := s.Call(api.CodeEvents, binary.BigEndian.AppendUint64(nil, 0), &events); err != nil {
-		return last, s.Explain("events", err)
-	}
-
-	for _, e := range events {
-		isOwn := func(c movedlist.Container) bool { return compose.NativeName(r.Name+"-"+c.Service) == e.Workload }
-		if e.Cell != "" && e.Alarm == nil && slices.ContainsFunc(r.Containers, isOwn) {
-			last = e.Time
-		}
-	}
-	return last, nil
 }
 
 // describeExport returns the refusal for some volumes of a group, with the commands that give their files to Docker.

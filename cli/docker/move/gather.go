@@ -149,6 +149,8 @@ func (set *Set) admit(ctx context.Context, s *client.Session, n neighbour, inven
 	hasOrigin := entry != nil && entry.Origin != nil
 	if hasOrigin && (!entry.Released || len(n.containers) == 0) {
 		origin = *entry.Origin
+	} else if err := set.checkLabels(ctx, origin, n.containers); err != nil {
+		return nil, err
 	}
 
 	m, err := set.open(n.name, origin)

@@ -207,6 +207,11 @@ func (set *Set) copyData(ctx context.Context, s *client.Session, steps []*plan.S
 	if err := set.disableDocker(ctx, stoppedAt); err != nil {
 		return err
 	}
+	for _, filler := range fillers {
+		if err := filler.CheckUnchanged(ctx, s); err != nil {
+			return err
+		}
+	}
 	return set.completeHold(ctx, s, steps)
 }
 

@@ -1,6 +1,8 @@
 package move
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,6 +14,8 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/docker/engine"
+	"colloid.net/cli/filetree"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 )
 
@@ -33,6 +37,39 @@ func originOf(containers []engine.Container) (o origin) {
 		}
 	}
 	return o
+}
+
+// checkLabels refuses a directory that an image may have chosen. A container inherits its image's labels, so one of `docker run` can
+// pose as a Compose project in /, and all files of the host would then be that project's own.
+func (set *Set) checkLabels(ctx context.Context, o origin, containers []engine.Container) error {
+	isAllowed := func(allowed string) bool { return filetree.Contains(allowed, o.Directory) }
+	if o.Directory == "" || slices.ContainsFunc(set.first().Allowed, isAllowed) {
+		return nil
+	}
+
+	for _, c := range containers {
+		if c.Image == "" || c.Config.Labels[engine.LabelDirectory] != o.Directory {
+			continue
+		}
+
+		image, err := set.docker.Image(ctx, c.Image)
+		if err != nil {
+			return err
+		}
+
+		var doubt string
+		switch {
+		case image == nil:
+			doubt = "Docker no longer has the image of " + c.Name + ", which may have chosen"
+		case image.Config.Labels[engine.LabelDirectory] == o.Directory:
+			doubt = "the image of " + c.Name + " has chosen"
+		default:
+			continue
+		}
+		return fmt.Errorf("%s the project's directory %s\n  If you have started the project there, and its containers may have any file in that directory, add %s.",
+			doubt, o.Directory, cmdline.Format("--allow-path %s", o.Directory))
+	}
+	return nil
 }
 
 // pathsIn splits a label. Compose 1 has written paths that are relative to the project's directory.
@@ -112,6 +149,23 @@ func (set *Set) describeFiles() (lines []string) {
 	for _, m := range set.members {
 		o := m.origin()
 		lines = append(lines, m.Project.Spelling+": "+strings.Join(slices.Concat(o.Files, o.EnvFiles), ", "))
+		if outside := m.filesOutside(o); len(outside) > 0 {
+			lines = append(lines, m.Project.Spelling+" also uses, outside its directory: "+strings.Join(outside, ", "))
+		}
 	}
 	return lines
+}
+
+// filesOutside returns the further paths that the project reads outside its directory. In a checkout, those need no consent.
+func (m *Move) filesOutside(o *origin) []string {
+	paths := m.Project.Sources().Admitted()
+	for _, d := range m.Workloads {
+		for _, c := range d.Copies {
+			paths = append(paths, cmp.Or(c.Resolved, c.Source))
+		}
+	}
+
+	directory, named := resolve(o.Directory), slices.Concat(o.Files, o.EnvFiles)
+	slices.Sort(paths)
+	return slices.DeleteFunc(slices.Compact(paths), func(path string) bool { return workload.IsWithin(path, directory) || slices.Contains(named, path) })
 }

@@ -197,7 +197,8 @@ func (m *Move) checkCopy(ctx context.Context, stoppedAt time.Time) error {
 		return err
 	}
 
-	// A container of `docker compose run --rm` leaves only its events.
+	// A container of `docker compose run --rm` leaves only its events. Docker may have dropped those, so they only name a culprit,
+	// and the walk that follows decides whether the data has changed.
 	timestamp := func(t time.Time) string { return fmt.Sprintf("%d.%09d", t.Unix(), t.Nanosecond()) }
 	started, err := m.docker.Run(ctx, "events", "--since", timestamp(stoppedAt), "--until", timestamp(time.Now()), "--filter", "event=start",
 		"--filter", "label="+engine.LabelProject+"="+m.Project.Spelling, "--format", "{{.Actor.Attributes.name}}")

@@ -7,17 +7,17 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
 
 	"colloid.net/cli/client/paths"
 	"colloid.net/internal/safepath"
 )
 
-// Returned has the time at which `colloid volumes detach` has copied a volume's files to this host, by the volume's name.
-type Returned map[string]time.Time
+// Returned has a hash of the files that `colloid volumes detach` has copied to this host, by the volume's name.
+type Returned map[string]string
 
+// Format 3 has recorded only times, in detached.json. They prove nothing, so that file is not read.
 func returnedPath(getenv func(string) string) string {
-	return filepath.Join(paths.ConfigDirectory(getenv), "detached.json")
+	return filepath.Join(paths.ConfigDirectory(getenv), "returned.json")
 }
 
 // ReadReturned returns this host's record, which is empty if there is no file.
@@ -33,11 +33,11 @@ func ReadReturned(getenv func(string) string) (Returned, error) {
 	return r, nil
 }
 
-// NoteReturned records that a volume's files have been copied back just now or, unless isCopied, that its directory lacks them.
-// The caller must be able to write the list.
-func NoteReturned(getenv func(string) string, volume string, isCopied bool) error {
+// NoteReturned records the hash of a volume's files that have been copied back. An empty hash means that the volume's directory lacks
+// them. The caller must be able to write the list.
+func NoteReturned(getenv func(string) string, volume, hash string) error {
 	r, err := ReadReturned(getenv)
-	if err != nil || (!isCopied && r[volume].IsZero()) {
+	if err != nil || r[volume] == hash {
 		return err
 	}
 
@@ -45,10 +45,10 @@ func NoteReturned(getenv func(string) string, volume string, isCopied bool) erro
 	if r == nil {
 		r = Returned{}
 	}
-	if isCopied {
-		r[volume] = time.Now().UTC()
+	if hash != "" {
+		r[volume] = hash
 	}
 
-	text, _ := json.MarshalIndent(r, "", "  ") // it has only strings and times
+	text, _ := json.MarshalIndent(r, "", "  ") // it has only strings
 	return safepath.WriteFile(returnedPath(getenv), append(text, '\n'), 0o644)
 }

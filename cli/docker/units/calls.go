@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"io"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -13,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"colloid.net/cli/filetree"
+	"colloid.net/internal/safepath"
 )
 
 // Call is a command line of Docker Compose in a unit.
@@ -154,13 +154,7 @@ func (s *shell) follow(program, login string) []Call {
 
 // readText returns the content of a small text file, and "" for anything else.
 func readText(path string) string {
-	info, err := os.Stat(path)
-	isRegular := err == nil && info.Mode().IsRegular()
-	if !isRegular || info.Size() == 0 || info.Size() > scriptSizeMax {
-		return ""
-	}
-
-	text, err := os.ReadFile(path)
+	text, err := safepath.ReadRegular(path, scriptSizeMax)
 	if err != nil || slices.Contains(text, 0) {
 		return ""
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -327,4 +328,19 @@ func TestPullAsksAgainForAnEarlierVersionsImage(t *testing.T) {
 
 	d.Runnerd.Registry = nil
 	pull().Expect(t, exit.OK, "web updated\n")
+}
+
+func TestImageThatNoHostHasIsNotUpToDate(t *testing.T) {
+	d, _ := imageShop{isPulled: true}.start(t)
+	d.moveWith().ExpectError(t, exit.OK, "has moved")
+	moved := client.ImageDigest(d.Held(webKey))
+	d.Adjust = func(s *api.Status) { s.Images = []api.PushedImage{{Digest: moved, Cells: []string{}}} }
+
+	if r := d.run("pull"); r.Exit != exit.OK || strings.Contains(r.Output, "up to date") {
+		t.Errorf("pull: %+v", r)
+	}
+	d.run("up", "--wait=false", "--pull=always").Expect(t, exit.OK, "shop-web updated\n")
+	if d.Held(webKey).ImageDigest != d.Runnerd.Digest(privateName) {
+		t.Error("web lacks the registry's image")
+	}
 }

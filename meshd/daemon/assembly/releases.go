@@ -13,6 +13,7 @@ func (a *Assembly) registerReleases(images pushed.Config) {
 	a.Cell.Register(a.Releases.Registration())
 
 	images.InUse = a.ImagesInUse
+	images.Users = func(digest [32]byte) ([]string, bool) { return workloads.ImageUsers(a.Orchestrator, digest) }
 	a.Images = pushed.New(a.Cell.Host(), images)
 	a.Cell.Register(a.Images.Registration())
 }

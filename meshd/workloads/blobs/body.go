@@ -24,27 +24,17 @@ import (
 )
 
 const (
-	// Quota bounds the referenced bodies of a cluster, in bytes. Only apply checks it, so that merged clusters converge.
-	Quota = 128 << 20
 	// SizeMax bounds one encrypted body, in bytes.
 	SizeMax = workload.EnvironmentSizeMax + 64
 
-	// smallEditMax is the size in bytes up to which an edit needs no more room than any other body.
-	smallEditMax = 1 << 20
 	// grace protects a body that was stored before its spec.
 	grace = 10 * time.Minute
 	// alarmAfter is how long the body of a current revision may be missing before status reports it.
 	alarmAfter = 30 * time.Second
 )
 
-// Errors of Open and Put.
-var (
-	ErrMissing = errors.New("its secrets, files and settings have not arrived on this host")
-	ErrQuota   = fmt.Errorf("secrets and files, including earlier revisions, exceed the cluster's quota of %d MiB\n"+
-		"  Move large files into images or delete unused workloads.", Quota>>20)
-	ErrDeployQuota = fmt.Errorf("the secrets, files and releases under the prefixes of a deploy key exceed its quota of %d MiB\n"+
-		"  Move large files into images or delete unused workloads.", Quota/2>>20)
-)
+// ErrMissing means that a body is absent or corrupt.
+var ErrMissing = errors.New("its secrets, files and settings have not arrived on this host")
 
 // ID names a body.
 type ID struct {
@@ -85,6 +75,8 @@ type Store struct {
 	disk       Disk
 	entries    map[ID]*entry
 	references map[string][]ID // by key
+	edits      map[ID]uint64   // numbers the bodies of edits from 1, in the order of their arrival
+	lastEdit   uint64
 	missing    map[ID]*fetch
 	fetching   int
 	serving    int
@@ -94,7 +86,7 @@ type Store struct {
 
 // New returns a store. Pass its Registration to the cell, and streams of kind wire.StreamBody to Serve.
 func New(host controller.Host, config Config) *Store {
-	s := &Store{host: host, disk: config.Disk, entries: map[ID]*entry{}}
+	s := &Store{host: host, disk: config.Disk, entries: map[ID]*entry{}, edits: map[ID]uint64{}}
 	for id, sealed := range config.Loaded {
 		s.entries[id] = &entry{sealed: sealed, durable: true}
 	}
@@ -149,6 +141,20 @@ func (s *Store) Put(id ID, sealed []byte, done func(soleCopy bool, err error)) {
 		return
 	}
 
+	delete(s.edits, id)
+	s.store(id, sealed, done)
+}
+
+// PutEdit is like Put for the body of an edit, which CheckEditQuota has admitted.
+func (s *Store) PutEdit(id ID, sealed []byte, done func(soleCopy bool, err error)) {
+	if s.isEdit(id) || !s.Has(id) { // an edit may bring back the files of a release
+		delete(s.edits, id)
+		s.noteEdit(id)
+	}
+	s.store(id, sealed, done)
+}
+
+func (s *Store) store(id ID, sealed []byte, done func(soleCopy bool, err error)) {
 	s.Keep(id, sealed, func(err error) {
 		if err != nil {
 			done(false, err)
@@ -184,55 +190,6 @@ func (s *Store) Keep(id ID, sealed []byte, done func(error)) {
 	})
 }
 
-// fits applies the quota to referenced bodies, and twice the quota to all, which bounds those in their grace period.
-func (s *Store) fits(size int) bool {
-	referenced, live, all := s.referenced(), size, size
-	for id, e := range s.entries {
-		all += max(len(e.sealed), 1024) // the minimum bounds the number of bodies too
-		if referenced[id] {
-			live += len(e.sealed)
-		}
-	}
-	return live <= Quota && all <= 2*Quota
-}
-
-// CheckEditQuota is like the check of Put, for the body of an edit. A large source that keeps changing leaves a body in its grace
-// period each time, and those must not use up the room for deploys and for small edits, such as a renewed certificate.
-func (s *Store) CheckEditQuota(id ID, size int) error {
-	if s.Has(id) {
-		return nil
-	}
-
-	all := size
-	for _, e := range s.entries {
-		all += len(e.sealed)
-	}
-	if !s.fits(size) || (size > smallEditMax && all > Quota) {
-		return ErrQuota
-	}
-	return s.CheckDeployQuota(id, size)
-}
-
-// CheckDeployQuota returns ErrDeployQuota if a new body would give the names of a deploy key more than half of Quota.
-func (s *Store) CheckDeployQuota(id ID, size int) error {
-	const sizeMin = 16 << 10 // bounds the number of bodies, and with it the keys of releases
-
-	counts := s.host.Authority().QuotaOf(id.Workload)
-	if counts == nil || s.Has(id) {
-		return nil
-	}
-
-	for other, e := range s.entries {
-		if counts(other.Workload) {
-			size += max(len(e.sealed), sizeMin)
-		}
-	}
-	if size > Quota/2 {
-		return ErrDeployQuota
-	}
-	return nil
-}
-
 func (s *Store) referenced() map[ID]bool {
 	set := map[ID]bool{}
 	for _, ids := range s.references {
@@ -243,7 +200,8 @@ func (s *Store) referenced() map[ID]bool {
 	return set
 }
 
-// referencesOf returns the bodies that a key's value names. Only the first is needed to run a workload.
+// referencesOf returns the bodies that a key's value names. Only the first is needed to run a workload. If there are two,
+// the first is that of an edit.
 func referencesOf(name, value []byte) (ids []ID) {
 	if schema.FamilyOf(name).ID == schema.FamilyEdge {
 		if digest, ok := schema.EdgeSecret(name, value); ok {
@@ -278,8 +236,16 @@ func (s *Store) KeyChanged(_ schema.FamilyID, name []byte) {
 	}
 
 	for dot, value, rest, ok := wire.NextEntry(register.Entries()); ok; dot, value, rest, ok = wire.NextEntry(rest) {
-		for n, id := range referencesOf(name, value) {
+		ids := referencesOf(name, value)
+		for n, id := range ids {
 			s.addReference(keys[n], id, dot.Actor)
+		}
+
+		if len(ids) > 0 {
+			delete(s.edits, ids[len(ids)-1])
+		}
+		if len(ids) > 1 {
+			s.noteEdit(ids[0])
 		}
 	}
 }
@@ -321,10 +287,22 @@ func (s *Store) Sweep() {
 		case !s.host.Self().Authoritative:
 			e.used = s.host.Now() // the spec that names it may be missing from the store
 		case s.host.Now().Sub(e.used) > grace:
-			delete(s.entries, id)
-			s.disk.Remove(id)
+			s.remove(id)
 		}
 	}
+
+	maps.DeleteFunc(s.edits, func(id ID, _ uint64) bool { return s.entries[id] == nil && !referenced[id] })
+	for _, id := range slices.SortedFunc(maps.Keys(s.edits), compareIDs) {
+		if !referenced[id] {
+			s.removeOldEdits(id.Workload, editsKept)
+		}
+	}
+}
+
+func (s *Store) remove(id ID) {
+	delete(s.entries, id)
+	delete(s.edits, id)
+	s.disk.Remove(id)
 }
 
 // Status implements controller.Controller. It raises one alarm if any transfer has stalled, and one for each workload

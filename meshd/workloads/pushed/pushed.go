@@ -47,6 +47,8 @@ type Config struct {
 	// InUse returns the images that workloads and releases name, with true for those that must survive a tight disk.
 	// known is false while the store may be outdated.
 	InUse func() (needed map[[32]byte]bool, known bool)
+	// Users returns the Workloads and InRegistry of an api.PushedImage.
+	Users func(digest [32]byte) (keys []string, inRegistry bool)
 	// Keep sends a list to runnerd, and reports whether it could. It is nil on a cell that stores no images.
 	Keep func(*runnerpb.KeepImages) bool
 }
@@ -316,6 +318,7 @@ func (c *Controller) Status(status *api.Status) {
 		}
 
 		described := api.PushedImage{Digest: fmt.Sprintf("sha256:%x", digest), Cells: []string{}}
+		described.Workloads, described.InRegistry = c.config.Users(digest)
 		for _, id := range c.Holders(digest) {
 			described.Cells = append(described.Cells, id.String())
 		}
@@ -329,7 +332,8 @@ func (c *Controller) Status(status *api.Status) {
 		// Without a source there is no repair to wait for. An isolated cell cannot tell which of the others are alive.
 		isLost := i.isNeeded && len(described.Cells) == 0 && !c.host.Self().Isolated
 		isOverdue := i.shortSince != 0 && c.host.Now().Sub(i.shortSince) >= alarmAfter
-		if isLost || isOverdue {
+		comesFromRegistry := described.InRegistry && len(described.Cells) == 0 // its workloads report a failed pull
+		if (isLost || isOverdue) && !comesFromRegistry {
 			status.Raise(alarmOf(described).ForItem(described.Digest).Everywhere())
 		}
 	}
@@ -338,7 +342,7 @@ func (c *Controller) Status(status *api.Status) {
 func alarmOf(i api.PushedImage) api.Alarm {
 	if len(i.Cells) == 0 {
 		return api.AlarmImageCopies.Critical(fmt.Sprintf("no running host has a copy of the pushed image %.19s", i.Digest),
-			"Bring back a host that has the image, or push the image again.")
+			"Bring back a host that has the image. Or build or push it again on another machine, and deploy it from there.")
 	}
 
 	return api.AlarmImageCopies.Warning(

@@ -20,6 +20,7 @@ type fixture struct {
 	*controllertest.Host
 	controller     *Controller
 	keeps, fetches bool
+	inRegistry     bool
 }
 
 func newFixture(self wire.CellID, holders []wire.CellID, dead wire.CellID) *fixture {
@@ -33,6 +34,7 @@ func newFixture(self wire.CellID, holders []wire.CellID, dead wire.CellID) *fixt
 
 	f.controller = New(f, Config{
 		InUse: func() (map[[32]byte]bool, bool) { return map[[32]byte]bool{digest: true}, true },
+		Users: func([32]byte) ([]string, bool) { return []string{"spread.web"}, f.inRegistry },
 		Keep: func(list *runnerpb.KeepImages) bool {
 			f.keeps = len(list.Images) > 0
 			f.fetches = f.keeps && list.Images[0].Fetch
@@ -132,4 +134,18 @@ func FuzzCopyRecord(f *testing.F) {
 			t.Errorf("%q counts as a copy: %t", value, isHolder)
 		}
 	})
+}
+
+func TestImageThatItsRegistryHasIsNotLost(t *testing.T) {
+	for _, inRegistry := range []bool{false, true} {
+		f := newFixture(1, []wire.CellID{2}, 2)
+		f.inRegistry = inRegistry
+		f.Run(2 * alarmAfter)
+
+		var status api.Status
+		f.controller.Status(&status)
+		if status.HasAlarm(api.AlarmImageCopies) == inRegistry {
+			t.Errorf("in a registry: %v; the alarms are %v", inRegistry, status.Alarms)
+		}
+	}
 }

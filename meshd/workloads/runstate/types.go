@@ -78,6 +78,8 @@ type Actual struct {
 	EditError string
 	// TakesNoEdits is set if an earlier version has started the container.
 	TakesNoEdits bool
+	// OldProgram is the path of an edited program that the container gets only at its next start, or "".
+	OldProgram string
 }
 
 // IsFetching reports whether the instance waits for its image, or for something else that its process needs.

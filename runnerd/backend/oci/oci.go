@@ -26,6 +26,7 @@ import (
 // Images provides container root file systems. *image.Client implements it.
 type Images interface {
 	Ensure(ctx context.Context, reference string, digest [32]byte, progress func(image.Progress)) (image.Config, error)
+	Has(ctx context.Context, digest [32]byte) bool
 	Mount(ctx context.Context, name string, digest [32]byte, ids image.IDRange, diskMiB uint32) (string, error)
 	MountKept(ctx context.Context, name string, digest [32]byte, ids image.IDRange, directory string) (string, error)
 	Unmount(ctx context.Context, name string) error
@@ -100,7 +101,11 @@ func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(strin
 		return backend.Denial{Err: errors.New("this runnerd cannot run containers: it needs root with CAP_SYS_ADMIN")}
 	}
 
-	config, err := b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, backend.ReportProgress(progress))
+	var config image.Config
+	digest, err := b.obtainImage(ctx, j.Spec, func(digest [32]byte) (err error) {
+		config, err = b.images.Ensure(ctx, j.Spec.Image, digest, backend.ReportProgress(progress))
+		return err
+	})
 	if refused, ok := errors.AsType[*image.Refusal](err); ok {
 		return backend.Denial{Err: refused}
 	}
@@ -108,7 +113,7 @@ func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(strin
 		return err
 	}
 
-	j.Image = config
+	j.Image, j.ImageDigest = config, digest
 	return b.Kept.await(ctx, j, progress)
 }
 
@@ -204,7 +209,7 @@ func (b *Backend) takeIDs(j *backend.Job) (uint32, error) {
 func (b *Backend) mountRoot(ctx context.Context, j *backend.Job, layer string, base uint32) (string, error) {
 	ids := image.IDRange{Base: base, Count: sandbox.IDCount}
 	if layer == "" {
-		return b.images.Mount(ctx, j.ID.String(), j.Spec.ImageDigest, ids, j.Spec.DiskMiB)
+		return b.images.Mount(ctx, j.ID.String(), j.ImageDigest, ids, j.Spec.DiskMiB)
 	}
 
 	// The container has other IDs than before if its volumes have been away from this host.
@@ -213,7 +218,7 @@ func (b *Backend) mountRoot(ctx context.Context, j *backend.Job, layer string, b
 		return "", fmt.Errorf("keep the container's files: %w", err)
 	}
 
-	return b.images.MountKept(ctx, j.ID.String(), j.Spec.ImageDigest, ids, directory)
+	return b.images.MountKept(ctx, j.ID.String(), j.ImageDigest, ids, directory)
 }
 
 func ownersOf(base uint32) backend.Owners {
@@ -366,12 +371,14 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.Inst
 	images, can := b.images.(interface {
 		Prefetch(ctx context.Context, reference string, digest [32]byte) error
 	})
-	if can && !j.StartsSoon { // a prefetch waits until the host pulls nothing else, which an update cannot afford
-		err = images.Prefetch(ctx, j.Spec.Image, j.Spec.ImageDigest)
-	} else {
-		_, err = b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, nil)
-	}
+	_, err = b.obtainImage(ctx, j.Spec, func(digest [32]byte) error {
+		if can && !j.StartsSoon { // a prefetch waits until the host pulls nothing else, which an update cannot afford
+			return images.Prefetch(ctx, j.Spec.Image, digest)
+		}
 
+		_, err := b.images.Ensure(ctx, j.Spec.Image, digest, nil)
+		return err
+	})
 	if err != nil {
 		return fmt.Errorf("pull %.200s@sha256:%.6x...: %w", j.Spec.Image, j.Spec.ImageDigest, err)
 	}

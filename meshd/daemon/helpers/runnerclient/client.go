@@ -301,6 +301,7 @@ func actualOf(instance *runnerpb.Instance) (runstate.Actual, error) {
 		AwaitsWithdrawal: instance.AwaitsWithdrawal, ImageStartTime: time.Duration(instance.ImageStartSeconds) * time.Second,
 		Fetching: instance.Fetching,
 		Edit:     instance.Edit, EditError: instance.EditError, TakesNoEdits: instance.TakesNoEdits,
+		OldProgram: string(schema.Printable(instance.OldProgram, 200)),
 	}
 
 	actual.Address, actual.AddressIPv6 = ownAddress(instance.Address), ownAddress(instance.AddressIpv6)
