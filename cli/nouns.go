@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/cluster"
 	"colloid.net/cli/host"
@@ -57,6 +58,12 @@ func cellsCommand(a *client.App) *cobra.Command {
 	command := cluster.CellsCommand(a)
 	command.AddCommand(provision.AddCommand(a), provision.ReplaceCommand(a), provision.UpgradeCommand(a), provision.RebootCommand(a))
 	command.AddCommand(host.LogLevelCommand(a), host.ProfileCommand(a), provision.CheckFormatCommand(a))
+	return command
+}
+
+func backupsCommand(a *client.App) *cobra.Command {
+	command := backups.Command(a)
+	command.AddCommand(provision.BackupSetupCommand(a))
 	return command
 }
 

@@ -80,7 +80,7 @@ func (b *editedBox) start(e *workload.Environment) *runnerpb.Start {
 
 	m := runnerdtest.StartOf(b.t, boxKey, 0, spec)
 	for _, v := range e.Variables {
-		m.Environment = append(m.Environment, v.Name+"="+v.Value)
+		m.Environment = append(m.Environment, v.Name+"="+v.Value.Reveal())
 	}
 	for _, f := range e.Files {
 		m.Files = append(m.Files, &runnerpb.File{Path: f.Path, Mode: uint32(f.Mode), Content: f.Content, Owner: f.Owner})

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/policy"
@@ -46,7 +47,7 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifi
 		if !ok {
 			return errors.New("a secret in the command is not NAME=value")
 		}
-		supplied.Variables = append(supplied.Variables, workload.Variable{Name: name, Value: value})
+		supplied.Variables = append(supplied.Variables, workload.Variable{Name: name, Value: secret.Text(value)})
 	}
 
 	for _, f := range m.Files {
@@ -79,7 +80,7 @@ func secretsOf(e *workload.Environment) []string {
 	}
 	list := make([]string, 0, len(e.Variables))
 	for _, v := range e.Variables {
-		list = append(list, v.Name+"="+v.Value)
+		list = append(list, v.Name+"="+v.Value.Reveal())
 	}
 	return list
 }

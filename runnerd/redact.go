@@ -2,18 +2,30 @@ package runnerd
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 
+	"colloid.net/internal/secret"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
 )
 
-// hiddenValues returns the values of a job's secret variables, and the contents of its files without surrounding space.
+// hiddenLengthMin is the length from which the value of an ordinary variable is hidden. Shorter values, such as "true" or a
+// port, are seldom secret, and would match unrelated words.
+const hiddenLengthMin = 8
+
+// hiddenValues returns what the output of a job's health check must not show: the values of its secrets and of its longer
+// variables, the passwords in those that are URLs, and the contents of its files without surrounding space.
 func hiddenValues(job *backend.Job) []string {
 	var secrets []string
-	for _, variable := range job.Secrets {
+	for _, variable := range slices.Concat(job.Secrets, job.Spec.Environment) {
 		_, value, _ := strings.Cut(variable, "=")
-		secrets = append(secrets, value)
+		if len(value) >= hiddenLengthMin || slices.Contains(job.Secrets, variable) {
+			secrets = append(secrets, value)
+		}
+		for _, password := range secret.PasswordsIn(value) {
+			secrets = append(secrets, password.Reveal())
+		}
 	}
 
 	for _, file := range job.Files {
@@ -24,8 +36,8 @@ func hiddenValues(job *backend.Job) []string {
 	return secrets
 }
 
-// redact replaces the secrets in the output of a health check with asterisks. It finds them all before it replaces any,
-// because one secret may overlap another.
+// redact masks the secrets and the passwords of URLs in the output of a health check. It finds all secrets before it replaces
+// any, because one secret may overlap another.
 func redact(output string, secrets []string) string {
 	isCut := len(output) >= shim.OutputMax
 	var redacted strings.Builder
@@ -33,10 +45,10 @@ func redact(output string, secrets []string) string {
 	for position := range len(output) {
 		rest := output[position:]
 		wasHidden := position < hiddenUntil
-		for _, secret := range secrets {
-			endsInSecret := isCut && strings.HasPrefix(secret, rest)
-			if strings.HasPrefix(rest, secret) || endsInSecret {
-				hiddenUntil = max(hiddenUntil, position+len(secret))
+		for _, value := range secrets {
+			endsInSecret := isCut && strings.HasPrefix(value, rest)
+			if strings.HasPrefix(rest, value) || endsInSecret {
+				hiddenUntil = max(hiddenUntil, position+len(value))
 			}
 		}
 
@@ -44,9 +56,9 @@ func redact(output string, secrets []string) string {
 		case position >= hiddenUntil:
 			redacted.WriteByte(output[position])
 		case !wasHidden:
-			redacted.WriteString("***")
+			redacted.WriteString(secret.Mask)
 		}
 	}
 
-	return redacted.String()
+	return secret.MaskURLs(redacted.String())
 }

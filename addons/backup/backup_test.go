@@ -14,7 +14,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-const secret = "hunter2"
+const testPassword = "hunter2"
 
 func TestPolicyErrorsRevealNoSecret(t *testing.T) {
 	for text, want := range map[string]string{
@@ -34,7 +34,7 @@ func TestPolicyErrorsRevealNoSecret(t *testing.T) {
 		"destination sftp:u@h:/p; password x; ssh_key \"/k -oX=y\"": "ssh_key: expected an absolute path",
 	} {
 		_, err := ParsePolicy("backup.policy", []byte(text))
-		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), secret) {
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), testPassword) {
 			t.Errorf("%s: got %v, want %q", text, err, want)
 		}
 	}

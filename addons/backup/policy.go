@@ -12,16 +12,18 @@ import (
 	"time"
 
 	"colloid.net/internal/policyfile/keyword"
+	"colloid.net/internal/secret"
 )
 
 // Policy is the content of backup.policy. The unit runs only if it has a Destination.
 type Policy struct {
 	Destination string // a restic repository: s3:..., sftp:... or an absolute path
-	Password    string
+	Password    secret.Text
 
-	S3KeyID, S3Secret, S3Region string
-	SSHKey                      string // path of the private key
-	SSHHostKey                  string // type and base64, as in known_hosts
+	S3KeyID, S3Region string
+	S3Secret          secret.Text
+	SSHKey            string // path of the private key
+	SSHHostKey        string // type and base64, as in known_hosts
 
 	Every       time.Duration // backups begin at the multiples of this on the clock
 	CheckEvery  time.Duration
@@ -57,7 +59,7 @@ func (p *Policy) setS3Key(words []string) error {
 	if len(words) != 2 || !isOneLine(words[0]) || !isOneLine(words[1]) {
 		return errors.New("expected an ID and a secret")
 	}
-	p.S3KeyID, p.S3Secret = words[0], words[1]
+	p.S3KeyID, p.S3Secret = words[0], secret.Text(words[1])
 	return nil
 }
 
@@ -72,7 +74,7 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 
 	keywords := keyword.Table{Secret: true}
 	keywords.Text("destination", &p.Destination, isOneLine, "a restic repository")
-	keywords.Text("password", &p.Password, isOneLine, "one line of text")
+	keywords.Password("password", &p.Password, isOneLine, "one line of text")
 	keywords.Words("s3_key", p.setS3Key)
 	keywords.Text("s3_region", &p.S3Region, isOneLine, "the name of a region")
 	keywords.Text("ssh_key", &p.SSHKey, plainPath.MatchString, "an absolute path without special characters")

@@ -141,8 +141,9 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 	command := exec.CommandContext(ctx, program, arguments...)
 	command.Dir = r.directory
 	command.Env = []string{
-		"RESTIC_REPOSITORY=" + r.policy.Destination, "RESTIC_PASSWORD=" + r.policy.Password,
-		"AWS_ACCESS_KEY_ID=" + r.policy.S3KeyID, "AWS_SECRET_ACCESS_KEY=" + r.policy.S3Secret, "AWS_DEFAULT_REGION=" + r.policy.S3Region,
+		"RESTIC_REPOSITORY=" + r.policy.Destination, "RESTIC_PASSWORD=" + r.policy.Password.Reveal(),
+		"AWS_ACCESS_KEY_ID=" + r.policy.S3KeyID, "AWS_SECRET_ACCESS_KEY=" + r.policy.S3Secret.Reveal(),
+		"AWS_DEFAULT_REGION=" + r.policy.S3Region,
 		"RESTIC_CACHE_DIR=" + filepath.Join(r.directory, "cache"), "TMPDIR=" + r.temporaryDirectory(), "HOME=" + r.directory,
 	}
 
@@ -257,7 +258,7 @@ const (
 	exitWrongPassword = 12
 )
 
-var errWrongPassword = errors.New("wrong password: correct it with `colloid cluster policy add backup 'password ...' --replace`")
+var errWrongPassword = errors.New("wrong password: correct it with `colloid backups setup DESTINATION`")
 
 // explain turns a failure of restic into one line. Only the causes that have no exit status of their own, in some or in all
 // supported versions, are recognized by their messages.

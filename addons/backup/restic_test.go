@@ -20,7 +20,7 @@ import (
 )
 
 func newRepository(t *testing.T, policy string) *repository {
-	p, err := CheckPolicy("backup.policy", []byte(policy+"\npassword "+secret))
+	p, err := CheckPolicy("backup.policy", []byte(policy+"\npassword "+testPassword))
 	if err != nil && strings.Contains(err.Error(), "not installed") {
 		t.Skip(err)
 	}
@@ -72,6 +72,26 @@ func TestFailedSourceLeavesNoSnapshot(t *testing.T) {
 	r.policy.Password = "other"
 	if _, err := r.list(t.Context()); err == nil || !strings.HasPrefix(err.Error(), "wrong password") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestATrialTellsWhatIsAtTheDestination(t *testing.T) {
+	testenv.Full(t)
+	destination := newRepository(t, "destination "+t.TempDir()).policy.Destination
+	for _, step := range []struct {
+		password string
+		creates  bool
+		want     api.BackupTrial
+	}{
+		{"right", false, api.BackupTrialEmpty},
+		{"right", true, api.BackupTrialOpened},
+		{"wrong", false, api.BackupTrialWrongPassword},
+		{"right", false, api.BackupTrialOpened},
+	} {
+		got, err := Try(t.Context(), strings.NewReader("destination "+destination+"\npassword "+step.password), step.creates)
+		if got != step.want || err != nil {
+			t.Fatalf("%+v: got %q, %v", step, got, err)
+		}
 	}
 }
 

@@ -191,7 +191,7 @@ func (d *definition) addReadableFields() error {
 	d.Secrets = map[string][]byte{}
 	d.Files = map[string][]byte{}
 	for _, v := range environment.Variables {
-		d.Secrets[v.Name] = []byte(v.Value)
+		d.Secrets[v.Name] = []byte(v.Value.Reveal())
 	}
 
 	for _, f := range environment.Files {

@@ -142,9 +142,6 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 	// Closing the page must not interrupt a change.
 	output, notes, err := s.run(context.WithoutCancel(r.Context()), command)
 	slog.Info("action", "command", strings.Join(command.arguments, " "), "client", r.RemoteAddr, "ok", err == nil)
-	if command.arguments[0] == "rollback" || command.arguments[0] == "restore" { // they print a diff
-		output = maskDefinition(output)
-	}
 	if err != nil {
 		http.Error(w, withOutput(err, output).Error(), http.StatusUnprocessableEntity)
 		return

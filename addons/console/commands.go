@@ -122,7 +122,7 @@ func (s *server) run(ctx context.Context, i invocation) (output, notes string, e
 	err = command.Run()
 	output = strings.TrimSpace(stdout.String())
 
-	notes = maskMessage(strings.TrimSpace(stderr.String()))
+	notes = strings.TrimSpace(stderr.String())
 	if err != nil && ctx.Err() != nil {
 		err = errors.New("the command timed out and may still take effect: check the state before repeating it")
 	} else if err != nil && notes != "" {

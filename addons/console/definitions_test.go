@@ -40,7 +40,7 @@ func FuzzMask(f *testing.F) {
 		masked := maskDefinition(stored)
 		summary := workload.Summaries([]*workload.Spec{spec, mustParse(t, "spread web { image a }")})[0]
 
-		for _, text := range []string{masked, maskDefinition(strings.Join(workload.Diff(nil, spec), "\n")), maskMessage(summary)} {
+		for _, text := range []string{masked, strings.Join(workload.Diff(nil, spec), "\n"), summary} {
 			if strings.Contains(text, marker) {
 				t.Errorf("the value shows in %q", text)
 			}

@@ -34,9 +34,9 @@ const (
 func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "backups",
-		Short: "List, make and verify off-site backups",
-		Long: `Backups contain all volumes and workloads, including their secrets. They are made on a schedule, once a destination
-is set in the hosts' backup.policy. To restore a backup, see "colloid restore".`,
+		Short: "Set up, list, make and verify off-site backups",
+		Long: `Backups contain all volumes and workloads, including their secrets. They are made on a schedule, once
+"colloid backups setup" has set a destination. To restore a backup, see "colloid restore".`,
 		Example: "  colloid backups ls\n  colloid backups now",
 		Args:    cobra.NoArgs,
 	}

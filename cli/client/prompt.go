@@ -76,18 +76,29 @@ func (a *App) askOnce(format string, arguments ...any) (isYes bool) {
 
 // AskSecret reads a secret from the terminal without an echo, or else from standard input. name is capitalized.
 func (a *App) AskSecret(ctx context.Context, name string) (string, error) {
-	file, ok := a.Input.(*os.File)
-	if !ok || !term.IsTerminal(int(file.Fd())) {
+	if !a.IsInteractive() {
 		return a.InputSecret(name)
 	}
 
-	if state, err := term.GetState(int(file.Fd())); err == nil { // Ctrl-C must not leave the echo off
-		defer context.AfterFunc(ctx, func() { _ = term.Restore(int(file.Fd()), state) })()
+	text, err := a.AskOptionalSecret(ctx, name)
+	return secretIn(name, []byte(text), err)
+}
+
+// AskOptionalSecret reads a line from the terminal without an echo. Without a terminal, it returns "".
+func (a *App) AskOptionalSecret(ctx context.Context, question string) (string, error) {
+	if !a.IsInteractive() {
+		return "", nil
 	}
-	fmt.Fprint(a.Errors, name+": ")
-	text, err := term.ReadPassword(int(file.Fd()))
+
+	terminal := int(a.Input.(*os.File).Fd())
+	if state, err := term.GetState(terminal); err == nil { // Ctrl-C must not leave the echo off
+		defer context.AfterFunc(ctx, func() { _ = term.Restore(terminal, state) })()
+	}
+
+	fmt.Fprint(a.Errors, question+": ")
+	text, err := term.ReadPassword(terminal)
 	fmt.Fprintln(a.Errors)
-	return secretIn(name, text, err)
+	return string(text), err
 }
 
 // InputSecret is like AskSecret, but never asks. The secret is all of standard input.

@@ -1,6 +1,7 @@
 package clusterfile
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -68,6 +69,19 @@ func ParseStatement(text string) (syntax.Statement, error) {
 
 // Expand replaces the references in a statement with the values that lookup returns. It fails if one is empty.
 func Expand(statement string, lookup func(name string) string) (syntax.Statement, error) {
+	var missing error
+	s, err := Fill(statement, func(name string) string {
+		value := lookup(name)
+		if value == "" {
+			missing = fmt.Errorf("the secret %s is not known here: set the environment variable of that name", name)
+		}
+		return value
+	})
+	return s, cmp.Or(err, missing)
+}
+
+// Fill is like Expand, but keeps each reference for which lookup returns "".
+func Fill(statement string, lookup func(name string) string) (syntax.Statement, error) {
 	s, err := ParseStatement(statement)
 	if err != nil {
 		return s, err
@@ -77,16 +91,11 @@ func Expand(statement string, lookup func(name string) string) (syntax.Statement
 		for i := range inner.Arguments {
 			word := &inner.Arguments[i]
 			word.Text = markedPattern.ReplaceAllStringFunc(word.Text, func(reference string) string {
-				name := strings.ReplaceAll(reference, marker, "")
-				value := lookup(name)
-				if value == "" {
-					err = fmt.Errorf("the secret %s is not known here: set the environment variable of that name", name)
-				}
-				return value
+				return cmp.Or(lookup(strings.ReplaceAll(reference, marker, "")), reference)
 			})
 		}
 	})
-	return s, err
+	return s, nil
 }
 
 func eachStatement(s *syntax.Statement, visit func(*syntax.Statement)) {

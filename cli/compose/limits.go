@@ -2,6 +2,7 @@ package compose
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -82,7 +83,12 @@ func (e *expansion) install(o *loader.Options) {
 		if !e.admit(text) {
 			return "", e.err
 		}
-		return substitute(text, e.lookUp(variables))
+
+		result, err := substitute(text, e.lookUp(variables))
+		if _, isInvalid := errors.AsType[*template.InvalidTemplateError](err); isInvalid {
+			err = errInvalidTemplate
+		}
+		return result, err
 	}
 }
 
@@ -113,7 +119,7 @@ func (p *Project) readVariables(known types.Mapping, format string, paths ...str
 			return nil, fmt.Errorf("%s: %w", path, e.err)
 		}
 		if err != nil {
-			return nil, err
+			return nil, withoutValues(path, err)
 		}
 	}
 

@@ -130,7 +130,7 @@ func TestScalarsThatYAMLWouldAlterAreFound(t *testing.T) {
 		webService + "    extends: {file: base.yaml, service: web}",
 		webService + "    build: {args: {A: 1.10}}",
 	} {
-		if err := check(text); err == nil || !strings.Contains(err.Error(), `Write "1.10", or "1.1"`) {
+		if err := check(text); err == nil || !strings.Contains(err.Error(), "A: without quotes") {
 			t.Errorf("%s: got %v", text, err)
 		}
 	}

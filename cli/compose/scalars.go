@@ -11,8 +11,8 @@ import (
 // alteration is the value of a key that YAML reads as a number or a date, and that has another text afterwards: 1.10 becomes
 // 1.1, and 022 becomes 18.
 type alteration struct {
-	place              string // file and line
-	key, written, read string
+	place     string // file and line
+	key, read string
 }
 
 // noteAlteration records the value of a key if YAML alters it.
@@ -28,7 +28,7 @@ func (p *Project) noteAlteration(file, key string, node *yaml.Node) {
 	}
 
 	if read := fmt.Sprint(value); read != node.Value {
-		p.altered = append(p.altered, alteration{fmt.Sprintf("%s:%d", filepath.Base(file), node.Line), key, node.Value, read})
+		p.altered = append(p.altered, alteration{fmt.Sprintf("%s:%d", filepath.Base(file), node.Line), key, read})
 	}
 }
 
@@ -57,6 +57,6 @@ func (p *Project) AlteredScalars() (all []AlteredScalar) {
 }
 
 func (a alteration) problem() string {
-	return fmt.Sprintf("%s: %s: without quotes, YAML turns %s into %s\n"+
-		"  Write %[3]q, or %[4]q for the value that Docker Compose passes.", a.place, a.key, a.written, a.read)
+	return fmt.Sprintf("%s: %s: without quotes, YAML alters this value, as it turns 1.10 into 1.1 and 022 into 18\n"+
+		"  Put the value in quotes. If a service already depends on the altered value, which `colloid config` shows, write that one.", a.place, a.key)
 }

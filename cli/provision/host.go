@@ -214,6 +214,14 @@ else
 fi
 `
 
+func (m *machine) installRestic(ctx context.Context) error {
+	m.say("installing restic")
+	if _, err := m.run(ctx, nil, resticScript); err != nil {
+		return m.failure("install restic", fmt.Errorf("%w\n  Install it by hand, and repeat the command.", err))
+	}
+	return nil
+}
+
 // needsRestic reports whether a planned file gives a backup destination to a host that cannot use it.
 func (h *plannedHost) needsRestic(f *file) bool {
 	isDestination := func(s statement) bool { return s.startsWith("destination") }
@@ -227,9 +235,8 @@ func (h *plannedHost) provideRestic(ctx context.Context) error {
 		return nil
 	}
 
-	h.say("installing restic")
-	if _, err := h.run(ctx, nil, resticScript); err != nil {
-		return h.failure("install restic", fmt.Errorf("%w\n  Install it by hand, and repeat the command.", err))
+	if err := h.installRestic(ctx); err != nil {
+		return err
 	}
 
 	if h.release != nil { // it has no parser yet

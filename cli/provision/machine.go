@@ -192,6 +192,8 @@ type consent struct {
 	done string
 	// onlyCompletes is set if the changes merely follow from what is done, and so need no question unless they have risks.
 	onlyCompletes bool
+	// onceAgreed, if set, runs after the operator has agreed and before the first change.
+	onceAgreed func() error
 }
 
 func (c *consent) register(command *cobra.Command) {

@@ -85,9 +85,11 @@ func policyAdd(a *client.App) *cobra.Command {
 	command := policyCommand(a, &cobra.Command{
 		Use:   "add HELPER STATEMENT...",
 		Short: "Add statements to a helper's policy on every host",
-		Long: "Each STATEMENT is one argument, so quote it. ${NAME} in it refers to an environment variable.\n" +
-			"A statement that begins with \"HOST: \" is only for that host.\n\n" + policyHelp,
+		Long: "Each STATEMENT is one argument, so quote it. A statement that begins with \"HOST: \" is only for that host.\n" +
+			"Write ${NAME} in place of a secret, because every account of a machine can see arguments. The value comes from the\n" +
+			"environment variable NAME. If that is not set, the command asks without an echo.\n\n" + policyHelp,
 		Example: "  colloid cluster policy add runnerd 'port_min 25' 'host1: path /srv/media project=tv'\n" +
+			"  colloid cluster policy add notifyd 'webhook ntfy ${WEBHOOK_URL}'\n" +
 			"  colloid cluster policy add edged 'public_address 192.0.2.10' --host host1",
 		Annotations: client.Properties{
 			Effect: &client.Object{Kind: client.KindDaemon, Result: "configured"},
@@ -139,6 +141,12 @@ func policyCommand(a *client.App, command *cobra.Command, define func(*policyEdi
 			if err != nil {
 				return exit.Errorf(exit.Usage, "in an argument after %s: %w\n"+
 					"  Pass each line of policy as one argument, in quotes, as in 'port_min 25'.", e.policy, err)
+			}
+			if command.Name() == "add" {
+				s, err = askForReferences(command.Context(), a, text)
+				if err != nil {
+					return err
+				}
 			}
 			byHost[host] = append(byHost[host], newStatement(s))
 		}

@@ -62,27 +62,58 @@ func localPolicyPath(a *client.App, helper string) string {
 	return ""
 }
 
-func (e *policyEdit) editLocalFile(ctx context.Context, a *client.App, path string) (isWritten bool, err error) {
+// openLocalFile reads a policy of this host with the operator's own rights.
+func openLocalFile(ctx context.Context, a *client.App, path string) (*file, error) {
 	if err := checkWritable(filepath.Dir(path)); err != nil {
-		return false, err
+		return nil, err
 	}
 
 	program, err := os.Executable()
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 
 	// The host's scripts call colloid, which may not be installed.
 	here := ssh.Destination{Host: "localhost"}
 	m := &machine{app: a, destination: here, login: here.Locally().Share(), configDirectory: filepath.Dir(path)}
 	m.wrapper = []string{"env", "PATH=" + filepath.Dir(program) + ":" + a.Variable("PATH")}
+	return m.open(ctx, filepath.Base(path))
+}
 
-	f, err := m.open(ctx, filepath.Base(path))
+// openEverywhere reads a helper's policy from each host that an edit for all hosts would change. All must be reachable.
+func openEverywhere(ctx context.Context, a *client.App, helper string) ([]*file, error) {
+	target, err := a.Target()
+	if err != nil {
+		return nil, err
+	}
+
+	if target != nil {
+		files, unreachable, err := openAll(ctx, a, fileNameOf(helper))
+		if len(unreachable) > 0 {
+			return nil, unchanged(unreachable...)
+		}
+		return files, err
+	}
+
+	path := localPolicyPath(a, helper)
+	if path == "" {
+		return nil, exit.Errorf(exit.Usage, "found no cluster\n  To create one, run `colloid init localhost`. To use one, run `colloid context set`.")
+	}
+
+	f, err := openLocalFile(ctx, a, path)
+	if errors.Is(err, os.ErrPermission) {
+		return nil, exit.Errorf(exit.Failed, "you may not change %s\n  Repeat the command with sudo.", path)
+	}
+	return []*file{f}, err
+}
+
+func (e *policyEdit) editLocalFile(ctx context.Context, a *client.App, path string) (isWritten bool, err error) {
+	f, err := openLocalFile(ctx, a, path)
 	if err != nil {
 		return false, err
 	}
 	if err := e.editHostFile(f); err != nil {
-		return false, unchanged(m.failure("edit", err).Error())
+		return false, unchanged(f.machine.failure("edit", err).Error())
 	}
 	return writeEdited(ctx, a, e.consent, []*file{f})
 }

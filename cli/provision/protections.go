@@ -41,8 +41,19 @@ func endedProtections(files []*file) (risks []string) {
 	return risks
 }
 
-// confirm is like ask, but a change that has risks needs a confirmation even in a script.
-func (c *consent) confirm(a *client.App, risks []string) (bool, error) {
+// confirm reports whether to make the changes, and then prepares them.
+func (c *consent) confirm(a *client.App, risks []string) (proceed bool, err error) {
+	proceed, err = c.askWithRisks(a, risks)
+	if !proceed || c.onceAgreed == nil {
+		return proceed, err
+	}
+
+	err = c.onceAgreed()
+	return err == nil, err
+}
+
+// askWithRisks is like ask, but a change that has risks needs a confirmation even in a script.
+func (c *consent) askWithRisks(a *client.App, risks []string) (bool, error) {
 	for _, line := range c.explanations {
 		a.Talk("%s", line)
 	}

@@ -171,7 +171,7 @@ func (r *rebuild) open(a *client.App) (*change, error) {
 		return nil, exit.Errorf(exit.Usage, "%s names no cluster with a backup destination\n"+
 			"  If this copy of the file is older than your backups, you can restore those without it:\n"+
 			"  1. Create a cluster with `colloid init HOST --name NAME`, under a new name.\n"+
-			"  2. Give it the old destination, key and password with `colloid cluster policy add backup`.\n"+
+			"  2. Give it the old destination, key and password with `colloid backups setup DESTINATION`.\n"+
 			"  3. Run `colloid restore --all`.", path)
 	}
 	return c, nil

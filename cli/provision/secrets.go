@@ -2,6 +2,7 @@ package provision
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,6 +11,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/workload/syntax"
 )
 
 // secretsDirectory, in the operator's configuration directory, has one file for each secret that was given on this
@@ -119,4 +121,21 @@ func (c *change) conceal(policy, text string) string {
 func (c *change) reveal(template string) statement {
 	s, _ := clusterfile.Expand(template, func(name string) string { return cmp.Or(c.secret(name), name) }) // it has been parsed
 	return newStatement(s)
+}
+
+// askForReferences lets an operator on a terminal type the value of each ${NAME} that has none, so that no secret has to be
+// an argument. An empty answer keeps the reference, whose value the hosts may have.
+func askForReferences(ctx context.Context, a *client.App, text string) (syntax.Statement, error) {
+	var failure error
+	s, err := clusterfile.Fill(text, func(name string) string {
+		isKnown := a.Variable(name) != "" || savedSecret(a, name) != ""
+		if isKnown || !a.IsInteractive() || failure != nil {
+			return ""
+		}
+
+		var value string
+		value, failure = a.AskOptionalSecret(ctx, name)
+		return value
+	})
+	return s, cmp.Or(err, failure)
 }

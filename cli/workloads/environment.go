@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/compose"
 	"colloid.net/cli/edits"
 	"colloid.net/cli/filetree"
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload"
 )
 
@@ -80,7 +81,7 @@ func addSource(a *client.App, project *filetree.Project, to *workload.Environmen
 	case source.Path != "":
 		to.Files = append(to.Files, workload.File{Path: source.Path, Mode: source.Mode, Owner: source.Owner, Content: content})
 	default:
-		to.Variables = append(to.Variables, workload.Variable{Name: source.Name, Value: string(content)})
+		to.Variables = append(to.Variables, workload.Variable{Name: source.Name, Value: secret.Text(content)})
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -13,6 +14,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
 )
 
 type resolveFlags struct {
@@ -32,7 +34,8 @@ func ResolveCommand(a *client.App) *cobra.Command {
 		Short: "Choose between conflicting changes to a workload",
 		Long: `If a workload is changed on two hosts at once, for example during a network partition, the cluster keeps both values
 and waits for your choice. Use --take with a number from "colloid status" to keep one value, or --from-file to
-supply a new value. The replaced values are printed in full on standard error.
+supply a new value. The replaced settings are printed on standard error, without variables' values and commands.
+To see those, run "colloid get" first.
 
 The chosen value must pass the checks of "colloid apply" against each value that it replaces. With --from-file, the
 change is also recorded as a release.
@@ -137,15 +140,16 @@ func (f resolveFlags) resolveFromFile(ctx context.Context, s *client.Session, en
 	return d.Run(ctx, s, goal)
 }
 
-// showReplaced prints the discarded values so that the operator can recover them.
+// showReplaced prints the settings of the discarded values, so that the operator can make those changes again.
 func showReplaced(a *client.App, entries *client.Stored, chosen []byte) {
 	for _, v := range entries.Entries {
 		if bytes.Equal(v.Value, chosen) || v.Deleted {
 			continue
 		}
-		text, err := client.FormatValue(entries.Key, v)
-		if err != nil {
-			text = client.DescribeValue(entries.Key, v)
+
+		text := client.DescribeValue(entries.Key, v)
+		if spec, err := client.FullSpec(v); err == nil {
+			text = strings.Join(workload.Settings(spec), "\n")
 		}
 		a.Talk("# replaced value, written by cell %s, sequence %d:\n%s", v.Actor, v.Sequence, client.Commented(text))
 	}

@@ -8,6 +8,7 @@ import (
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload"
 )
 
@@ -27,7 +28,7 @@ func encodeAsSaved(project *filetree.Project, clean *workload.Environment, block
 		}
 
 		at := slices.IndexFunc(saved.Variables, func(v workload.Variable) bool { return v.Name == source.Name })
-		saved.Variables[at].Value = strings.TrimSuffix(string(content), "\n")
+		saved.Variables[at].Value = secret.Text(strings.TrimSuffix(string(content), "\n"))
 	}
 
 	if slices.Equal(saved.Variables, clean.Variables) {

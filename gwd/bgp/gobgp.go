@@ -78,7 +78,7 @@ func peerOf(n policy.Neighbor, port uint32) *api.Peer {
 	interval := uint32(n.BFD.Microseconds())
 	return &api.Peer{
 		Transport:   &api.Transport{RemotePort: port},
-		Conf:        &api.PeerConf{NeighborAddress: n.Address.String(), PeerAsn: n.ASN, AuthPassword: n.Password},
+		Conf:        &api.PeerConf{NeighborAddress: n.Address.String(), PeerAsn: n.ASN, AuthPassword: n.Password.Reveal()},
 		TtlSecurity: &api.TtlSecurity{Enabled: n.TTLSecurity, TtlMin: 255},
 		Bfd: &api.BfdPeerConfig{
 			Enabled: n.BFD != 0, DesiredMinimumTxInterval: interval, RequiredMinimumReceive: interval, DetectionMultiplier: bfdMultiplier,

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"colloid.net/internal/policyfile/keyword"
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/vippool"
 )
@@ -34,7 +35,7 @@ type BGP struct {
 type Neighbor struct {
 	Address     netip.Addr
 	ASN         uint32
-	Password    string        // for TCP MD5 (RFC 2385)
+	Password    secret.Text   // for TCP MD5 (RFC 2385)
 	BFD         time.Duration // interval, or 0
 	TTLSecurity bool          // GTSM (RFC 5082)
 }
@@ -87,7 +88,7 @@ func (b *BGP) addNeighbor(s *syntax.Statement) error {
 
 	keywords := keyword.Table{Secret: true}
 	keyword.Number(&keywords, "asn", &n.ASN, 1, math.MaxUint32)
-	keywords.Text("password", &n.Password, isPassword, "a password of 1 to 80 bytes")
+	keywords.Password("password", &n.Password, isPassword, "a password of 1 to 80 bytes")
 	keywords.Bool("ttl_security", &n.TTLSecurity)
 	keywords.Duration("bfd", &n.BFD, 50*time.Millisecond, 10*time.Second)
 

@@ -163,7 +163,7 @@ func (c copies) nextStep(status *api.Status) string {
 	hosts := countHosts(status)
 	isBackedUp := len(status.Backups) > 0
 	lacksWitness := c.complete == 2 && !c.isLossy && status.Witness == nil
-	const setUpBackups = "Set up backups with `colloid cluster policy add backup 'destination URL' 'password PHRASE'`."
+	const setUpBackups = "Set up backups with `colloid backups setup DESTINATION`."
 
 	switch {
 	case c.awaitsHost:

@@ -8,7 +8,8 @@ import (
 )
 
 // Diff returns one line per change from old to new, in Format order: "replicas 3 -> 5" for a changed value, "+ port
-// 443:8443" or "- port 443:8443" for an added or removed one. Either spec may be nil.
+// 443:8443" or "- port 443:8443" for an added or removed one. Of a variable, a command or a health check, it says only
+// that it changes, as in "env PASSWORD changes". Either spec may be nil.
 func Diff(old, new *Spec) []string {
 	var before, after []line
 	if old != nil {
@@ -20,26 +21,25 @@ func Diff(old, new *Spec) []string {
 
 	var changes []string
 	for _, l := range before {
-		switch i := slices.IndexFunc(after, func(other line) bool { return other.key == l.key }); {
-		case slices.Contains(after, l):
-		case i >= 0 && l.key == "env_digest":
+		if slices.Contains(after, l) {
+			continue
+		}
+
+		switch i := slices.IndexFunc(after, l.isSameSetting); {
+		case i < 0:
+			changes = append(changes, "- "+l.String())
+		case l.key == "env_digest":
 			changes = append(changes, "secrets, files or long settings changed")
-		case i >= 0 && !keys[l.key].repeats:
-			changes = append(changes, fmt.Sprintf("%s %s -> %s", l.key, l.text, after[i].text))
+		case l.text == after[i].text:
+			changes = append(changes, l.String()+" changes")
 		default:
-			changes = append(changes, fmt.Sprintf("- %s %s", l.key, l.text))
+			changes = append(changes, fmt.Sprintf("%v -> %s", l, after[i].text))
 		}
 	}
 
 	for _, l := range after {
-		same := func(other line) bool {
-			if keys[l.key].repeats {
-				return other == l
-			}
-			return other.key == l.key
-		}
-		if !slices.ContainsFunc(before, same) {
-			changes = append(changes, fmt.Sprintf("+ %s %s", l.key, l.text))
+		if !slices.ContainsFunc(before, l.isSameSetting) {
+			changes = append(changes, "+ "+l.String())
 		}
 	}
 
@@ -52,6 +52,19 @@ func Diff(old, new *Spec) []string {
 	}
 
 	return changes
+}
+
+// Settings returns the statements of a spec as a message may show them.
+func Settings(s *Spec) (settings []string) {
+	for _, l := range s.lines() {
+		settings = append(settings, l.String())
+	}
+	return settings
+}
+
+// isSameSetting reports whether two lines of different specs set the same thing, such as the image or one variable.
+func (l line) isSameSetting(other line) bool {
+	return l.key == other.key && (l.text == other.text || !keys[l.key].repeats)
 }
 
 // Summary describes a spec in one line, such as "replicas=5, image=nginx:1.25". It omits most settings.
@@ -78,7 +91,7 @@ func Summary(s *Spec) string {
 const differenceMax = 240
 
 // Summaries returns the Summary of each version, followed by the statements that distinguish it, such as "replicas=1,
-// process=/b, args 7". Long results are truncated, and a nil version yields "".
+// process=/b, env MODE". Long results are truncated, and a nil version yields "".
 func Summaries(versions []*Spec) []string {
 	all := make([][]line, len(versions))
 	for i, s := range versions {
@@ -97,7 +110,7 @@ func Summaries(versions []*Spec) []string {
 		for _, l := range all[i] {
 			missing := func(other []line) bool { return other != nil && !slices.Contains(other, l) }
 			if !inSummary(l.key) && slices.ContainsFunc(all, missing) {
-				own = append(own, l.key+" "+l.text)
+				own = append(own, l.String())
 			}
 		}
 

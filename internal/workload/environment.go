@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/secret"
 )
 
 // Environment holds an instance's secrets and files. The cluster stores it sealed, and the spec refers to it by digest.
@@ -17,7 +19,10 @@ type Environment struct {
 }
 
 // Variable is one environment variable.
-type Variable struct{ Name, Value string }
+type Variable struct {
+	Name  string
+	Value secret.Text
+}
 
 // File is a file provided to an instance: at Path in a container, or under $COLLOID_FILES for a process.
 //
@@ -90,7 +95,7 @@ func EncodeEnvironment(e *Environment) ([]byte, error) {
 	encoded := []byte{environmentVersion}
 	for _, v := range e.Variables {
 		encoded = appendText(append(encoded, environmentVariable), v.Name)
-		encoded = appendText(encoded, v.Value)
+		encoded = appendText(encoded, v.Value.Reveal())
 	}
 
 	for _, f := range e.Files {
@@ -122,7 +127,7 @@ func (e *Environment) check() error {
 		switch {
 		case !validVariable(v.Name) || len(v.Name) > PathLengthMax:
 			return fmt.Errorf("invalid variable name %.80q, expected letters, digits and _", v.Name)
-		case strings.IndexByte(v.Value, 0) >= 0:
+		case strings.IndexByte(v.Value.Reveal(), 0) >= 0:
 			return fmt.Errorf("secret %s contains a zero byte; pass it as a file", v.Name)
 		case size > VariablesSizeMax:
 			return fmt.Errorf("secret %s takes the secret variables above %d bytes; pass it as a file", v.Name, VariablesSizeMax)
@@ -193,7 +198,7 @@ func DecodeEnvironment(encoded []byte) (*Environment, error) {
 		case environmentLaunch:
 			e.Launch = slices.Clone(r.text())
 		case environmentVariable:
-			e.Variables = append(e.Variables, Variable{string(r.text()), string(r.text())})
+			e.Variables = append(e.Variables, Variable{string(r.text()), secret.Text(r.text())})
 		default:
 			e.Files = append(e.Files, File{string(r.text()), r.uint16(), slices.Clone(r.text()), string(r.text())})
 		}

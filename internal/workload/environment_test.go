@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"colloid.net/internal/secret"
 )
 
 func someEnvironment() *Environment {
@@ -22,7 +24,7 @@ func TestEnvironmentRoundTrip(t *testing.T) {
 		e := new(Environment)
 		for _, name := range rapid.SliceOfNDistinct(rapid.StringMatching(`[A-Z_][A-Z0-9_]{0,20}`), 0, 8, rapid.ID[string]).
 			Draw(t, "names") {
-			e.Variables = append(e.Variables, Variable{name, rapid.StringMatching(`[ -~]{0,100}`).Draw(t, "value")})
+			e.Variables = append(e.Variables, Variable{name, secret.Text(rapid.StringMatching(`[ -~]{0,100}`).Draw(t, "value"))})
 		}
 
 		for _, path := range rapid.SliceOfNDistinct(rapid.StringMatching(`/etc/[a-z]{1,20}`), 0, 4, rapid.ID[string]).
@@ -71,7 +73,7 @@ func TestEnvironmentRefuses(t *testing.T) {
 		"below a file":   func(e *Environment) { e.Files[1].Path = "/etc/app/key.pem/x" },
 		"too large":      func(e *Environment) { e.Files[0].Content = make([]byte, EnvironmentSizeMax) },
 		"too many":       func(e *Environment) { e.Files = make([]File, EnvironmentFilesMax+1) },
-		"large variable": func(e *Environment) { e.Variables[0].Value = strings.Repeat("x", EnvironmentSizeMax+1) },
+		"large variable": func(e *Environment) { e.Variables[0].Value = secret.Text(strings.Repeat("x", EnvironmentSizeMax+1)) },
 	} {
 		e := someEnvironment()
 		change(e)

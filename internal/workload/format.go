@@ -1,26 +1,36 @@
 package workload
 
 import (
+	"cmp"
 	"encoding/hex"
 	"fmt"
 	"net/netip"
 	"strconv"
 	"strings"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload/syntax"
 )
 
 // line is one statement of a block as Format writes it.
-type line struct{ key, text string }
+type line struct {
+	key   string
+	text  string      // the arguments, without anything that may be secret
+	whole secret.Text // all arguments, if text leaves some out
+}
+
+// String returns the statement as a message may show it.
+func (l line) String() string { return strings.TrimSpace(l.key + " " + l.text) }
 
 // Format returns a workload as a block that Parse converts back to an equal Spec. Statements are in a fixed order, one
-// per line, with defaults omitted. s must pass Validate and CheckKey.
+// per line, with defaults omitted. s must pass Validate and CheckKey. The result has the values of the variables, so use
+// [Diff] or [Summary] for a message.
 func Format(key string, s *Spec) string {
 	kind, name, _ := strings.Cut(key, ".")
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s {\n", kind, quoteName(name))
 	for _, l := range s.lines() {
-		fmt.Fprintf(&b, "    %s %s\n", l.key, l.text)
+		fmt.Fprintf(&b, "    %s %s\n", l.key, cmp.Or(l.whole.Reveal(), l.text))
 	}
 	b.WriteString("}\n")
 	return b.String()
@@ -38,7 +48,14 @@ func quoteName(name string) string {
 type lineWriter []line
 
 func (w *lineWriter) put(key string, words ...string) {
-	*w = append(*w, line{key, strings.Join(words, " ")})
+	*w = append(*w, line{key: key, text: strings.Join(words, " ")})
+}
+
+// putSecret writes a line whose words may contain a secret, unless there are none. Messages have only shown in their place.
+func (w *lineWriter) putSecret(key, shown string, words ...string) {
+	if len(words) > 0 {
+		*w = append(*w, line{key, shown, secret.Text(strings.Join(words, " "))})
+	}
 }
 
 // putIf writes a line if present is true.
@@ -54,12 +71,12 @@ func (s *Spec) lines() []line {
 	w.putIf(s.Project != "", "project", strings.TrimSpace(s.Project+" "+s.ProjectSpelling))
 	w.put(runtimeKey(s.Runtime), quote(s.Image))
 	w.putIf(s.ImageDigest != [32]byte{}, "sha256", hex.EncodeToString(s.ImageDigest[:]))
-	w.putIf(len(s.Command) > 0, "command", quoteAll(s.Command)...)
-	w.putIf(len(s.Arguments) > 0, "args", quoteAll(s.Arguments)...)
+	w.putSecret("command", "", quoteAll(s.Command)...)
+	w.putSecret("args", "", quoteAll(s.Arguments)...)
 
 	for _, variable := range s.Environment {
 		name, value, _ := strings.Cut(variable, "=")
-		w.put("env", name, quote(value))
+		w.putSecret("env", name, name, quote(value))
 	}
 
 	w.putIf(s.EnvironmentDigest != [32]byte{}, "env_digest", hex.EncodeToString(s.EnvironmentDigest[:]))
@@ -126,7 +143,7 @@ func (s *Spec) networkLines(w *lineWriter) {
 	w.putIf(len(s.Networks) > 0, "network", s.Networks...)
 	w.putIf(s.NetworkMode != NetworkCluster, "network_mode", strings.TrimSpace(s.NetworkMode.String()+" "+s.HostNetwork))
 	for _, route := range s.Ingress {
-		w.put("ingress", route.words()...)
+		w.putSecret("ingress", strings.Join(route.masked().words(), " "), route.words()...)
 	}
 	w.putIf(s.ProxyProtocol, "proxy_protocol", "true")
 
@@ -157,7 +174,9 @@ func (v VIP) words() []string {
 }
 
 func (s *Spec) policyLines(w *lineWriter) {
-	w.putIf(!s.Health.isZero(), "health", s.Health.words()...)
+	if !s.Health.isZero() {
+		w.putSecret("health", "", s.Health.words()...)
+	}
 	w.putIf(s.Restart != RestartAlways, "restart", s.restartWord())
 	w.putIf(s.DiscardsOutput, "discard_output", "true")
 	w.putIf(s.Update != Update{}, "update", s.Update.words()...)

@@ -170,13 +170,13 @@ func TestSummariesShowDifferences(t *testing.T) {
 	}
 
 	got := Summaries(append(versions, nil))
-	want := []string{"replicas=1, process=/b, args 711", "replicas=1, process=/b, args 723",
+	want := []string{"replicas=1, process=/b, args", "replicas=1, process=/b, args",
 		"replicas=1, process=/b, port 80", ""}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 
-	versions[0].Arguments = []string{strings.Repeat("\u00e9", 120)}
+	versions[0].User = strings.Repeat("\u00e9", 120)
 	if long := Summaries(versions)[0]; len(long) > 300 || !utf8.ValidString(long) || !strings.HasSuffix(long, "...") {
 		t.Errorf("%d bytes: %q", len(long), long)
 	}
@@ -193,3 +193,33 @@ func TestSummariesShowDifferences(t *testing.T) {
 }
 
 func hexOf(pair string) string { return strings.Repeat(pair, 32) }
+
+func TestMessagesShowNoValueThatMayBeSecret(t *testing.T) {
+	define := func(password, variable string) *Spec {
+		return &Spec{
+			Runtime: RuntimeOCI, Image: "a", Command: []string{"run", password}, Arguments: []string{"-p" + password},
+			Environment: []string{variable + "=" + password, "P=" + password},
+			Health:      Health{Kind: HealthExec, Command: []string{"check", password}},
+			Ingress:     []Ingress{{Host: "a.example", Port: 80, Rules: []RouteRule{{RuleAuth, password}, {RuleProbe, "/?key=" + password}}}},
+		}
+	}
+	old, next := define("hunter1", "A"), define("hunter2", "B")
+
+	changes := Diff(old, next)
+	for _, want := range []string{"command changes", "args changes", "- env A", "+ env B", "env P changes", "health changes"} {
+		if !slices.Contains(changes, want) {
+			t.Errorf("%q lacks %q", changes, want)
+		}
+	}
+
+	messages := slices.Concat(changes, Diff(nil, next), Diff(old, nil), Summaries([]*Spec{old, next}))
+	for _, statement := range []string{"env P hunter hunter", "env P=hunter hunter", "secret P from literal a hunter", `health http 80 "/?a hunter"`} {
+		_, err := Parse("test", []byte("spread web { image a; "+statement+" }"))
+		messages = append(messages, err.Error())
+	}
+	for _, message := range messages {
+		if strings.Contains(message, "hunter") {
+			t.Errorf("a value shows in %q", message)
+		}
+	}
+}

@@ -360,7 +360,7 @@ func (r *blockReader) assignment(s *syntax.Statement) (name syntax.Word, value s
 	name.Text, value, ok = strings.Cut(name.Text, "=")
 	switch {
 	case len(s.Arguments) == 2 && ok:
-		r.expected(s.Arguments[0], "NAME VALUE or one NAME=VALUE")
+		r.fail(name.Position, "%s has two values, expected NAME VALUE or one NAME=VALUE", name.Text)
 		return name, "", false
 	case len(s.Arguments) == 2:
 		return name, s.Arguments[1].Text, true

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload/syntax"
 )
 
@@ -251,7 +252,11 @@ func (r *blockReader) statement(s *syntax.Statement) {
 
 	if len(s.Arguments) > key.most {
 		extra := s.Arguments[key.most]
-		r.fail(extra.Position, "unexpected %s, expected %s %s", syntax.Quote(extra.Text), s.Name, key.usage)
+		shown := syntax.Quote(extra.Text)
+		if s.Name == "env" || s.Name == "secret" {
+			shown = secret.Mask // it is probably the rest of a value that lacks its quotes
+		}
+		r.fail(extra.Position, "unexpected %s, expected %s %s", shown, s.Name, key.usage)
 		return
 	}
 

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/secret"
 )
 
 // RouteRule is an option of an ingress line that tells the edges how to treat the route's requests.
@@ -40,6 +42,22 @@ func (i Ingress) HasLogin() bool { return i.Rule(RuleAuth) != "" || i.Rule(RuleF
 // IsAnsweredByEdge reports whether the route passes no request to the workload.
 func (i Ingress) IsAnsweredByEdge() bool {
 	return i.Rule(RuleRedirect) != "" || i.Rule(RuleMaintenance) != ""
+}
+
+// masked returns the route without its password hashes and tokens.
+func (i Ingress) masked() Ingress {
+	i.Rules = slices.Clone(i.Rules)
+	for n, rule := range i.Rules {
+		switch rule.Name {
+		case RuleAuth:
+			i.Rules[n].Value = secret.Mask
+		case RuleProbe:
+			i.Rules[n].Value = secret.MaskQuery(rule.Value)
+		case RuleRedirect:
+			i.Rules[n].Value = secret.MaskURLs(rule.Value)
+		}
+	}
+	return i
 }
 
 // ProbeNone is the value of RuleProbe that turns the probes off.
@@ -183,7 +201,7 @@ func (i Ingress) checkProbe(l *problems, index int, target string) {
 	if isRedirect || strings.HasPrefix(i.Host, "*.") {
 		l.add("ingress", index, "a wildcard or redirect route is never probed; remove probe=")
 	} else if !strings.HasPrefix(path+"/", i.Path+"/") {
-		l.add("ingress", index, "probe=%s is outside the route, expected a path that begins with %s", target, i.Path)
+		l.add("ingress", index, "probe=%s is outside the route, expected a path that begins with %s", path, i.Path)
 	}
 }
 

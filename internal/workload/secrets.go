@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/secret"
 )
 
 // secretsDirectory holds the files that count as secrets, as in Docker. All other files are configuration.
@@ -57,13 +59,13 @@ func DiffEnvironments(old, new *Environment) (changes []string) {
 	return changes
 }
 
-func (e *Environment) contents() map[string]string {
-	contents := map[string]string{}
+func (e *Environment) contents() map[string]secret.Text {
+	contents := map[string]secret.Text{}
 	for _, v := range e.Variables {
 		contents["secret "+v.Name] = v.Value
 	}
 	for _, f := range e.Files {
-		contents["file "+f.Path] = string(f.Content)
+		contents["file "+f.Path] = secret.Text(f.Content)
 	}
 
 	return contents

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"net/netip"
 	"time"
+
+	"colloid.net/internal/secret"
 )
 
 // Runtime is the runtime class that executes a workload (EXEC-4).
@@ -97,11 +99,11 @@ const (
 type Health struct {
 	Kind                HealthKind
 	Port                uint16
-	Path                string   // HTTP
-	Command             []string // exec
-	IntervalMillisecond uint32   // 0 = default 2000
-	TimeoutMillisecond  uint32   // 0 = default 1000
-	FailuresMax         uint8    // 0 = default 3
+	Path                string      // HTTP
+	Command             secret.List // exec
+	IntervalMillisecond uint32      // 0 = default 2000
+	TimeoutMillisecond  uint32      // 0 = default 1000
+	FailuresMax         uint8       // 0 = default 3
 	// StartPeriodMillisecond is the time after a start during which failed checks do not count.
 	StartPeriodMillisecond uint32
 }
@@ -186,10 +188,10 @@ type Spec struct {
 
 	Replication          Replication
 	ReplicationFactor    uint8
-	Command              []string // replaces the image's entrypoint (OCI); for a process: not used
-	Arguments            []string
-	Environment          []string // NAME=value, sorted by name
-	EnvironmentDigest    [32]byte // digest of the sealed environment; zero = none
+	Command              secret.List // replaces the image's entrypoint (OCI); for a process: not used
+	Arguments            secret.List
+	Environment          secret.List // NAME=value, sorted by name
+	EnvironmentDigest    [32]byte    // digest of the sealed environment; zero = none
 	Health               Health
 	Restart              RestartPolicy
 	RestartLimit         uint16 // with RestartOnFailure, the number of restarts after which an instance gives up; 0 = none

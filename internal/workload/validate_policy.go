@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/secret"
 )
 
 func (s *Spec) checkHealth(l *problems) {
@@ -15,9 +17,9 @@ func (s *Spec) checkHealth(l *problems) {
 	l.need((h.Port != 0) == (h.Kind == HealthTCP || h.Kind == HealthHTTP), key,
 		"port %d is invalid for this check type, expected a port with tcp and http only", h.Port)
 	l.need((h.Path != "") == (h.Kind == HealthHTTP), key, "path %q is invalid for this check type, expected "+
-		"a path with http only", h.Path)
+		"a path with http only", secret.MaskQuery(h.Path))
 	l.need(h.Path == "" || validRequestPath(h.Path), key,
-		"path %q is invalid, expected / and printable ASCII without spaces", h.Path)
+		"path %q is invalid, expected / and printable ASCII without spaces", secret.MaskQuery(h.Path))
 	l.need((len(h.Command) > 0) == (h.Kind == HealthExec), key,
 		"command is invalid for this check type, expected "+
 			"a command with exec only")

@@ -300,7 +300,7 @@ func BackupHostFor(status *Status) (BackupHost, error) {
 	}
 
 	return BackupHost{}, errors.New("no host has a backup destination\n" +
-		"  Set one with `colloid cluster policy add backup 'destination REPOSITORY'`.")
+		"  Set one with `colloid backups setup DESTINATION`.")
 }
 
 // OpenBackup sends a request to the backup unit on a cell, and returns the reply. Reading it ends with io.EOF only if
@@ -361,3 +361,13 @@ func (r *replyReader) next() ([]byte, error) {
 }
 
 func (r *replyReader) Close() error { return r.stream.Close() }
+
+// BackupTrial is what a host has found at a destination that it has tested.
+type BackupTrial string
+
+// Results of a trial.
+const (
+	BackupTrialEmpty         BackupTrial = "empty"
+	BackupTrialOpened        BackupTrial = "opened"
+	BackupTrialWrongPassword BackupTrial = "wrong-password"
+)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
@@ -15,7 +16,7 @@ import (
 func sealed(t *testing.T, key, value string, store bool) cell.Request {
 	t.Helper()
 	plain, err := workload.EncodeEnvironment(&workload.Environment{
-		Variables: []workload.Variable{{Name: "PASSWORD", Value: value}},
+		Variables: []workload.Variable{{Name: "PASSWORD", Value: secret.Text(value)}},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload"
 )
 
@@ -32,7 +33,7 @@ func (c *Check) name() string {
 	h := &c.Spec.Health
 	switch h.Kind {
 	case workload.HealthHTTP:
-		return fmt.Sprintf("http %d %s", h.Port, printable(h.Path, pathMax))
+		return fmt.Sprintf("http %d %s", h.Port, printable(secret.MaskQuery(h.Path), pathMax))
 	case workload.HealthExec:
 		if len(h.Command) > 0 {
 			return "exec " + printable(h.Command[0], pathMax)

@@ -200,7 +200,7 @@ func checkVariables(environment []string) error {
 func checkWords(words []string) error {
 	for _, word := range words {
 		if strings.ContainsRune(word, 0) {
-			return fmt.Errorf("argument %s contains a zero byte", syntax.Quote(word))
+			return errors.New("an argument contains a zero byte")
 		}
 	}
 	return nil

@@ -11,7 +11,7 @@ const module = "colloid.net/"
 // layers orders the packages: a package may import only from earlier lines. A path includes its subpackages, which may
 // import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
-	{"internal/imagearchive", "internal/dotdigest"},
+	{"internal/imagearchive", "internal/dotdigest", "internal/secret"},
 	{"internal/cmdline", "internal/movejournal", "internal/sizetext", "internal/timetext", "internal/idle", "internal/ballast"},
 	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh"},
 	{"internal/background", "internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare", "internal/ratelog"},
@@ -175,7 +175,7 @@ var forbidden = []struct {
 	{
 		from:   []string{"internal/workload"},
 		to:     []string{"ipc", "internal"},
-		except: []string{"internal/workload", "internal/sizetext", "internal/timetext"},
+		except: []string{"internal/workload", "internal/secret", "internal/sizetext", "internal/timetext"},
 		reason: "the CLI, meshd and the helpers share it",
 	},
 	{
@@ -206,6 +206,7 @@ var forbidden = []struct {
 var pure = []string{
 	"meshd/volumes", "meshd/volumes/synchronous", "volumed/blockd/store", "volumed/blockd/undo", "meshd/volumes/backups", "internal/retention",
 	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/network/vip", "meshd/network/ingress",
+	"internal/secret",
 	"internal/workload", "internal/sizetext", "internal/timetext", "internal/canonjson", "internal/dotdigest", "internal/trust", "meshd/cell/authority",
 	"meshd/clock", "meshd/mesh/wire", "meshd/store/schema", "meshd/store/crdt", "meshd/mesh/seal", "meshd/mesh/overlay", "meshd/mesh/swim",
 	"meshd/store/gossip", "meshd/store/antientropy", "meshd/mesh/join", "meshd/network/dns", "meshd/mesh/nat", "meshd/workloads/placement", "meshd/workloads/runstate", "meshd/workloads/decide",

@@ -216,7 +216,7 @@ func (c consoleFixture) resolveConflict() {
 	c.tab.click(fmt.Sprintf(`.inset .card:has([href$=%q]) button`, c.id(remote)))
 	c.tab.confirm("")
 	c.tab.shows("main", "No conflicts")
-	c.tab.shows(".toast pre", "env TOKEN ••••")
+	c.tab.shows(".toast pre", "# replaced value")
 	c.tab.click(".toast:has(pre) button")
 	c.awaitWorkload(remote, "spread.forbidden", func(w api.WorkloadStatus) bool { return w.State == "ok" && w.Replicas == 0 })
 }

@@ -43,8 +43,7 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(server, "colloid init localhost; colloid init root@localhost; cat colloid.cluster", "root@"+server.Address.String(), "Keep a copy")
 	says(server, "colloid", "Usage:")
 	says(server, "mkdir data; echo old >data/index.html; colloid images load box.tar; colloid up --wait --attach=false", "is synchronous", "https://shop.test")
-	says(server, `install -d -o colloid-backup /var/backups/colloid; systemctl restart colloid-backup
-		colloid cluster policy add backup 'destination /var/backups/colloid' 'password "a long random phrase"'; colloid backups now`,
+	says(server, `COLLOID_BACKUP_PASSWORD=hunter2 colloid backups setup /var/backups/colloid; colloid backups now`,
 		"Keep a new copy")
 	says(server, "colloid images prune")
 

@@ -416,7 +416,7 @@ func TestReleasesInBrowser(t *testing.T) {
 
 	tab.visit("workloads/shop-web/releases", "Releases and snapshots of shop", "current", "good")
 	tab.click("td [data-action=rollback]")
-	tab.shows("dialog", "TOKEN keeps its current value", "env KEY ••••")
+	tab.shows("dialog", "TOKEN keeps its current value", "- env KEY")
 	tab.capture("rollback")
 	tab.confirm("")
 	tab.shows("main", "rollback to 1")

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -234,7 +235,7 @@ func TestReorderedArrival(t *testing.T) {
 			}
 
 			spec, _ := workload.Decode(a.Spec)
-			got := a.Environment.Variables[0].Value
+			got := a.Environment.Variables[0].Value.Reveal()
 			if want := digests[spec.EnvironmentDigest]; got != want {
 				return fmt.Errorf("n%d starts with the environment %.10q, its specification is of %.10q", n.Index, got, want)
 			}
@@ -245,7 +246,7 @@ func TestReorderedArrival(t *testing.T) {
 
 		run(t, w, 30*time.Second)
 		set := func(n *Node, content string, first bool) {
-			e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: content}}}
+			e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: secret.Text(content)}}}
 			write := func(digest [32]byte) {
 				digests[digest] = content
 				raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 3, Image: "/bin/a",
@@ -274,7 +275,7 @@ func TestReorderedArrival(t *testing.T) {
 			t.Errorf("seed %d: status reports %q", seed, got.Reason)
 		}
 
-		e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: large}}}
+		e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: secret.Text(large)}}}
 		w.Node(2).Environment("spread.web", e, true, nil)
 		until(t, w, 3*time.Minute, "3 replaced", func() bool { return started[large] >= 3 && running(w) == 3 && readyNow(w, "") == 3 })
 	}
@@ -284,19 +285,19 @@ func TestReorderedArrival(t *testing.T) {
 // Covers: F83.
 func TestNothingPlainOnDiskOrWire(t *testing.T) {
 	t.Parallel()
-	const secret = "correct horse battery staple"
+	const password = "correct horse battery staple"
 	w := form(t, Options{Seed: 3, Cells: 3})
 	leaked := ""
 
 	w.network.tap = func(from, to *Node, datagram []byte) {
-		if strings.Contains(string(datagram), secret) {
+		if strings.Contains(string(datagram), password) {
 			leaked = "a datagram"
 		}
 	}
 
 	run(t, w, 15*time.Second)
-	e := &workload.Environment{Variables: []workload.Variable{{Name: "PASSWORD", Value: secret}},
-		Files: []workload.File{{Path: "/etc/key", Mode: 0o400, Content: []byte(secret)}}}
+	e := &workload.Environment{Variables: []workload.Variable{{Name: "PASSWORD", Value: password}},
+		Files: []workload.File{{Path: "/etc/key", Mode: 0o400, Content: []byte(password)}}}
 
 	w.Node(0).Environment("spread.web", e, true, func(digest [32]byte) {
 		raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/a",
@@ -307,22 +308,22 @@ func TestNothingPlainOnDiskOrWire(t *testing.T) {
 	until(t, w, time.Minute, "2 replicas", func() bool { return readyNow(w, "") == 2 })
 	run(t, w, 30*time.Second)
 	for _, n := range w.Nodes() {
-		if strings.Contains(string(n.cell.Store().AppendSnapshot(nil)), secret) {
+		if strings.Contains(string(n.cell.Store().AppendSnapshot(nil)), password) {
 			leaked = "a snapshot"
 		}
 
 		for _, entry := range n.disk.writes {
-			if strings.Contains(string(entry.record), secret) {
+			if strings.Contains(string(entry.record), password) {
 				leaked = "the log of own writes"
 			}
 		}
 
-		if strings.Contains(string(n.disk.snapshot), secret) {
+		if strings.Contains(string(n.disk.snapshot), password) {
 			leaked = "a snapshot on the disk"
 		}
 
 		n.Command(request(api.CodeGet, "spread.web"), func(r response) {
-			if strings.Contains(string(r.Payload), secret) {
+			if strings.Contains(string(r.Payload), password) {
 				leaked = "get"
 			}
 			if !strings.Contains(string(r.Payload), "secret PASSWORD") || !strings.Contains(string(r.Payload), "/etc/key") {
@@ -332,7 +333,7 @@ func TestNothingPlainOnDiskOrWire(t *testing.T) {
 	}
 
 	for _, sealed := range w.Node(2).disk.bodies {
-		if strings.Contains(string(sealed), secret) {
+		if strings.Contains(string(sealed), password) {
 			leaked = "a body on the disk"
 		}
 	}
@@ -352,7 +353,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	run(t, w, 15*time.Second)
 	for version := range 12 {
 		n := w.Node(version % 3)
-		e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: fmt.Sprint(version)}}}
+		e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: secret.Text(fmt.Sprint(version))}}}
 		n.Environment("spread.web", e, true, func(digest [32]byte) {
 			raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/a",
 				EnvironmentDigest: digest})
@@ -467,7 +468,7 @@ func TestMergeImportsEnvironments(t *testing.T) {
 	got := map[string]int{}
 	w.AddChecker(&Checker{Name: "content", Action: func(_ *World, _ *Node, a runstate.Action) error {
 		if a.Kind == runstate.Start {
-			got[a.Environment.Variables[0].Value]++
+			got[a.Environment.Variables[0].Value.Reveal()]++
 		}
 		return nil
 	}})

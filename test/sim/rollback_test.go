@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/workloads/runstate"
@@ -18,8 +19,8 @@ func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
 	w.AddChecker(checkEnvironments())
 	run(t, w, 15*time.Second)
 
-	set := func(image, secret string) {
-		e := &workload.Environment{Variables: []workload.Variable{{Name: "TOKEN", Value: secret}}}
+	set := func(image string, token secret.Text) {
+		e := &workload.Environment{Variables: []workload.Variable{{Name: "TOKEN", Value: token}}}
 		w.Node(0).Environment("spread.web", e, true, func(digest [32]byte) {
 			raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: image,
 				Update: workload.Update{AutoRollback: true, DeadlineSeconds: 8}, EnvironmentDigest: digest})
@@ -37,7 +38,7 @@ func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
 
 	w.AddChecker(&Checker{Name: "secrets", Action: func(_ *World, _ *Node, a runstate.Action) error {
 		if spec, err := workload.Decode(a.Spec); a.Kind == runstate.Start && err == nil && spec.Image == "/bin/a" {
-			secrets = append(secrets, a.Environment.Variables[0].Value)
+			secrets = append(secrets, a.Environment.Variables[0].Value.Reveal())
 		}
 		return nil
 	}})

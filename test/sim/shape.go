@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
 )
@@ -111,7 +112,7 @@ func (f *Fault) spec() *workload.Spec {
 func (s *Shape) environment() *workload.Environment {
 	part := fmt.Sprintf("%d.", s.Secret)
 	e := &workload.Environment{Variables: []workload.Variable{
-		{Name: "TOKEN", Value: strings.Repeat(part, s.Secret*secretSize/len(part)+1)},
+		{Name: "TOKEN", Value: secret.Text(strings.Repeat(part, s.Secret*secretSize/len(part)+1))},
 	}}
 	if s.Files {
 		e.Files = []workload.File{{Path: editedPath, Mode: workload.FileModeDefault}}

@@ -68,8 +68,8 @@ func TestSelfContainedApplyReadsNothingLocal(t *testing.T) {
 		t.Run("", func(t *testing.T) { run(text).ExpectError(t, exit.Usage, "not available") })
 	}
 
-	r := run(service + "environment: [PRIVATE, OTHER, 'A=${PRIVATE}${OTHER}-']")
-	if !strings.Contains(r.Output, "+ env A -\n") || strings.Contains(r.Output, "hunter2") {
+	r := run(service + "environment: [PRIVATE, OTHER]\n    working_dir: /a${PRIVATE}${OTHER}")
+	if !strings.Contains(r.Output, "+ workdir /a\n") || strings.Contains(r.Output, "+ env ") {
 		t.Errorf("variables: %+v", r)
 	}
 	if r := run("spread web { process DIR/.env }"); !strings.Contains(r.Output, "created") || strings.Contains(r.Output, "sha256") {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -53,7 +54,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 
 	want := []workload.Variable{{Name: "FIXED", Value: "geheim-3"}, {Name: "PASSWORD", Value: "geheim-1"},
 		{Name: "TOKEN", Value: "geheim-2"}}
-	if fmt.Sprint(e.Variables) != fmt.Sprint(want) || string(e.Files[0].Content) != "line\n" || e.Files[0].Mode != 0o444 {
+	if !slices.Equal(e.Variables, want) || string(e.Files[0].Content) != "line\n" || e.Files[0].Mode != 0o444 {
 		t.Errorf("%+v", e)
 	}
 	if d.Held("spread.web").EnvironmentDigest == ([32]byte{1}) {

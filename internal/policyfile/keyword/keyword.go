@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/secret"
 	"colloid.net/internal/sizetext"
 	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload/syntax"
@@ -154,6 +155,14 @@ func (t *Table) Either(name string, field *bool, yes, no string) {
 func (t *Table) Text(name string, field *string, valid func(string) bool, expected string) {
 	t.Value(name, func(value string) error {
 		*field = value
+		return Expect(valid(value), expected)
+	})
+}
+
+// Password is like Text for an argument that is secret.
+func (t *Table) Password(name string, field *secret.Text, valid func(string) bool, expected string) {
+	t.Value(name, func(value string) error {
+		*field = secret.Text(value)
 		return Expect(valid(value), expected)
 	})
 }

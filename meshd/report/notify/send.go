@@ -339,7 +339,7 @@ func (c *Controller) Status(status *api.Status) {
 	if c.hasSingleSender() {
 		status.Raise(api.AlarmNotifySingleSender.New(api.Info,
 			"a webhook is set up only on this host, so the webhook would not be told if this host failed",
-			"Add the same webhook on the other hosts with `colloid cluster policy add notifyd 'webhook FORMAT URL'`."))
+			"Add the same webhook on the other hosts with `colloid cluster policy add notifyd 'webhook FORMAT ${WEBHOOK_URL}'`."))
 	}
 }
 

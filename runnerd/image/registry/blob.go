@@ -384,7 +384,7 @@ type basic struct {
 func (t basic) RoundTrip(request *http.Request) (*http.Response, error) {
 	if hostName(request.URL.Host) == t.host {
 		request = request.Clone(request.Context())
-		request.SetBasicAuth(t.c.Username, t.c.Password)
+		request.SetBasicAuth(t.c.Username, t.c.Password.Reveal())
 	}
 	return t.inner.RoundTrip(request)
 }

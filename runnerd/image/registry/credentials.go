@@ -7,14 +7,15 @@ import (
 	"io/fs"
 
 	"colloid.net/internal/safepath"
+	"colloid.net/internal/secret"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
 )
 
 // Credentials are a user and a password for one registry.
 type Credentials struct {
-	Username string `json:"username"`
-	Password string `json:"password"`
+	Username string      `json:"username"`
+	Password secret.Text `json:"password"`
 	// TokenHosts lists token servers that may also receive the credentials.
 	TokenHosts []string `json:"token_hosts,omitempty"`
 }
@@ -115,7 +116,7 @@ func parseEntry(s *syntax.Statement, host string, problems *syntax.Errors) (c Cr
 		case "username":
 			c.Username = word
 		case "password":
-			c.Password = word
+			c.Password = secret.Text(word)
 		case "token_host":
 			if !workload.ValidRegistryHost(word) {
 				problems.Add(syntax.Errorf(body.Position, "token_host is %s, expected HOST, HOST:PORT or [IPV6]:PORT", syntax.Quote(word)))

@@ -166,7 +166,7 @@ func (f *fetcher) connect(ctx context.Context) error {
 
 	authenticator := authn.Anonymous
 	if c := f.job.Credentials; c != nil {
-		authenticator = &authn.Basic{Username: c.Username, Password: c.Password}
+		authenticator = &authn.Basic{Username: c.Username, Password: c.Password.Reveal()}
 	}
 
 	scope := f.reference.Scope(transport.PullScope)

@@ -81,7 +81,7 @@ function history(v) {
 function backups(v) {
   const hosts = store.status.backups ?? [];
   if (!hosts.length) {
-    return ui.card('Backups', h('.empty', h('p', ui.prose('No host has a backup destination. Set one with `colloid cluster policy add backup`.'))));
+    return ui.card('Backups', h('.empty', h('p', ui.prose('No host has a backup destination. Set one with `colloid backups setup DESTINATION`.'))));
   }
   const problems = hosts.map(host => {
     const text = host.state === 'down' ? 'its backup unit does not answer' : host.damage || host.problem;

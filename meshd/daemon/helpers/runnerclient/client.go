@@ -337,7 +337,7 @@ func (c *Client) Do(action runstate.Action) bool {
 			}
 
 			for _, v := range environment.Variables {
-				start.Environment = append(start.Environment, v.Name+"="+v.Value)
+				start.Environment = append(start.Environment, v.Name+"="+v.Value.Reveal())
 			}
 
 			for _, f := range environment.Files {
