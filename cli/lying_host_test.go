@@ -112,7 +112,7 @@ const offlineRemoval = "trust export roster.json; trust rm ci --root-key root.ke
 const unchangedApply = "apply -f shop2.colloid"
 
 // otherCommands neither sign nor choose anything to delete in the cluster. The console's actions run the commands above.
-var otherCommands = strings.Split("backups ls,backups now,backups verify,cells accept-loss,cells approve,cells leave,cells log-level,cells ls,"+
+var otherCommands = strings.Split("backups ls,backups now,backups setup,backups verify,cells accept-loss,cells approve,cells leave,cells log-level,cells ls,"+
 	"cells check-format,cells upgrade,cells profile,cluster audit export,cluster audit log,cluster audit seal,cluster audit tail,cluster audit verify,"+
 	"cluster control backup,cluster control status,cluster diff,cluster lock,cluster metrics,cluster policy check,"+
 	"cluster policy show,cluster pull,cluster rebalance,cluster token create,cluster token ls,cluster token revoke,"+

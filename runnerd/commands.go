@@ -116,6 +116,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		}
 		i.dirty = true // reply to a repeated command by resending the state
 		s.followRoutes(i, routePortsOf(m))
+		s.setRunsOnce(i, m.RunsOnce)
 		if m.ResetBackoff {
 			s.resetBackoff(i)
 		}
@@ -130,7 +131,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		return nil // the instance has been removed meanwhile
 	}
 
-	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, routePorts: routePortsOf(m)}
+	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, routePorts: routePortsOf(m), runsOnce: m.RunsOnce}
 	permit, err := s.admit(i, m)
 	if err == nil {
 		err = s.options.Process.Admit()

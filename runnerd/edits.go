@@ -50,6 +50,7 @@ func (s *Supervisor) edit(from *session, i *instance, m *runnerpb.Start) {
 
 	hadEnvironment := i.supplied != nil
 	i.supplied, i.files.failure = edited.supplied, ""
+	i.lastEdit.Store(edited.supplied)
 	if !hadEnvironment {
 		s.resume(i)
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -55,6 +56,7 @@ type instance struct {
 	launchBytes []byte // joined with specBytes to form spec
 	spec        *workload.Spec
 	routePorts  []uint16 // see runnerpb.Start
+	runsOnce    bool     // likewise
 	address     netip.Addr
 	cell        uint64
 	directory   string
@@ -96,11 +98,13 @@ type instance struct {
 	launchOver chan struct{}
 	denied     string // reason for a stop by policy; the instance is then reported as denied
 
-	supplied     *workload.Environment // secrets and files from the last Start command, or nil
-	launchError  string                // error from the last launch, or ""
-	forcedReason string                // why this run is being ended by force, or ""; see forceRestart
-	hasTimedOut  bool                  // that reason is the time limit of a job
-	fillsDisk    bool                  // that reason is its files; see layerWatch
+	supplied *workload.Environment // secrets and files from the last Start command, or nil
+	// lastEdit is supplied as an edit has left it, or nil. Health checks read it outside the event loop.
+	lastEdit     atomic.Pointer[workload.Environment]
+	launchError  string // error from the last launch, or ""
+	forcedReason string // why this run is being ended by force, or ""; see forceRestart
+	hasTimedOut  bool   // that reason is the time limit of a job
+	fillsDisk    bool   // that reason is its files; see layerWatch
 
 	files runFiles
 
@@ -154,6 +158,7 @@ func (i *instance) record() record.Record {
 		r.Add("own_port", fmt.Sprintf("%d:%d", declared, i.ownPorts[declared]))
 	}
 
+	r.Set("runs_once", strconv.FormatBool(i.runsOnce))
 	r.SetUint("failures", uint64(i.failures))
 	r.SetUint("oom_kills", uint64(i.oomKills))
 	r.SetUint("edit", i.files.edit)
@@ -180,7 +185,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 		exitCode: int(r.Int("exit")), reason: r.Get("reason"), restarts: uint32(r.Uint("restarts")),
 		delay: time.Duration(r.Int("delay")), next: time.Duration(r.Int("next")),
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
-		oomKills: uint32(r.Uint("oom_kills")), failures: uint32(r.Uint("failures")),
+		oomKills: uint32(r.Uint("oom_kills")), failures: uint32(r.Uint("failures")), runsOnce: r.Get("runs_once") == "true",
 		files: runFiles{edit: r.Uint("edit"), takesEdits: r.Get("takes_edits") == "true", isInDoubt: true},
 	}
 

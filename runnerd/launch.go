@@ -282,6 +282,10 @@ func (s *Supervisor) newProbe(i *instance, permit policy.Permit, command []strin
 			return code, err
 		}
 
+		if edited := i.lastEdit.Load(); edited != nil { // the program may know both the old files and the new ones
+			probe.Files = slices.Concat(probe.Files, edited.Files)
+		}
+
 		output = redact(output, hiddenValues(&probe)) // the output appears in the status of every cell
 		output = strings.Join(strings.Fields(output), " ")
 		if output == "" {

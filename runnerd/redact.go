@@ -15,7 +15,7 @@ import (
 const hiddenLengthMin = 8
 
 // hiddenValues returns what the output of a job's health check must not show: the values of its secrets and of its longer
-// variables, the passwords in those that are URLs, and the contents of its files without surrounding space.
+// variables, the passwords in those that are URLs, the longer arguments of the check, and the contents of its files without surrounding space.
 func hiddenValues(job *backend.Job) []string {
 	var secrets []string
 	for _, variable := range slices.Concat(job.Secrets, job.Spec.Environment) {
@@ -25,6 +25,13 @@ func hiddenValues(job *backend.Job) []string {
 		}
 		for _, password := range secret.PasswordsIn(value) {
 			secrets = append(secrets, password.Reveal())
+		}
+	}
+
+	// Many programs repeat an argument that they do not understand, such as --password=SECRET.
+	for _, word := range job.Spec.Health.Command[min(1, len(job.Spec.Health.Command)):] {
+		if len(word) >= hiddenLengthMin {
+			secrets = append(secrets, word)
 		}
 	}
 

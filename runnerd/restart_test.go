@@ -193,3 +193,23 @@ func TestAServiceGivesUpAtItsRestartLimit(t *testing.T) {
 	client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: start}})
 	client.Until("three more runs", func() bool { return client.Locked(id).GetState() == exited && client.Locked(id).Restarts == 5 })
 }
+
+func TestATaskRunsOnceUntilItIsKnownAsAService(t *testing.T) {
+	h := newHost(t)
+	h.timing.BackoffFirst = 10 * time.Millisecond
+	client := runnerdtest.Attach(t, h.open())
+
+	spec := runnerdtest.Spec(h.binary, "exit", "x", "y")
+	spec.Restart, spec.MayBeTask = workload.RestartOnFailure, true
+	start := runnerdtest.StartOf(t, "spread.task", 0, spec)
+	start.RunsOnce = true
+	client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: start}})
+
+	id := runnerdtest.IDOf(start.Id)
+	if i := client.Await(id, exited); i.Restarts != 0 || !strings.HasPrefix(i.Reason, "gave up") {
+		t.Fatalf("%v", i)
+	}
+
+	client.Start("spread.task", 0, spec)
+	client.Until("more runs", func() bool { return client.Locked(id).GetRestarts() > 2 })
+}

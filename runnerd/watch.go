@@ -351,12 +351,15 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 	}
 
 	// Only the program's own failures count. A launch that fails says more about the host.
-	if code > 0 && !isForced && i.spec.RestartLimit > 0 {
+	isLimited := i.spec.RestartLimit > 0 || i.runsOnce
+	if code > 0 && !isForced && isLimited {
 		i.failures++
 	}
 
 	givesUp := i.failures > uint32(i.spec.RestartLimit)
-	if givesUp {
+	if givesUp && i.runsOnce {
+		reason = "gave up, because it has no restart policy and has never worked: " + reason
+	} else if givesUp {
 		reason = fmt.Sprintf("gave up after %d runs: %s", i.failures, reason)
 	}
 
@@ -430,6 +433,19 @@ func (s *Supervisor) waitForNext(i *instance, reason string) {
 	i.timer = time.AfterFunc(max(0, i.next-procfs.BootTime()), func() {
 		s.report(id, epoch, func(i *instance) { s.beginLaunch(i, reason) })
 	})
+}
+
+// setRunsOnce follows a change of runnerpb.Start.RunsOnce. An instance that has given up meanwhile gets its restarts.
+func (s *Supervisor) setRunsOnce(i *instance, runsOnce bool) {
+	if i.runsOnce == runsOnce {
+		return
+	}
+
+	i.runsOnce = runsOnce
+	s.write(i)
+	if !runsOnce {
+		s.resetBackoff(i)
+	}
 }
 
 // resetBackoff launches a waiting instance now, and gives its next exit the shortest delay. A service with a restart limit gets

@@ -25,6 +25,7 @@ const (
 	NewVolume  Kind = "new-volume"
 	NoSnapshot Kind = "no-snapshot"
 	OldFiles   Kind = "old-files"
+	SameName   Kind = "same-name"
 )
 
 // The refusals about files on a host.
@@ -127,6 +128,11 @@ var Rules = map[Kind]Rule{
 		Object:  Path,
 		Refuses: "A move would make a mount read-only that the service may write to",
 		Accepts: "The service gets a read-only copy",
+	},
+	SameName: {
+		Object:  "NAME",
+		Refuses: "Another project has a volume or a network whose name differs only in case or punctuation, as in `pg_data` and `pg-data`",
+		Accepts: "The projects share that volume or network",
 	},
 	StaleDirectory: {
 		Object:  Path,

@@ -81,9 +81,6 @@ func DescribeValues(key string, values []api.EntryValue) []string {
 	return texts
 }
 
-// DotOf formats a value's dot as CELL:SEQUENCE.
-func DotOf(v api.EntryValue) string { return fmt.Sprintf("%s:%d", v.Actor, v.Sequence) }
-
 // FormatValue shows a value in full, as configuration text if it is a workload.
 func FormatValue(key string, v api.EntryValue) (string, error) {
 	if _, _, ok := workload.SplitKey(key); !ok {

@@ -1,11 +1,14 @@
 package cluster
 
 import (
+	"fmt"
+	"io"
 	"slices"
 
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
 )
@@ -35,6 +38,19 @@ check back on.`,
 			})
 		},
 	}
+}
+
+// adviseOnNotifications names the missing webhook, once there is a service to fail. A cluster that has lost its webhook has an alarm.
+func adviseOnNotifications(w io.Writer, a *client.App, status *api.Status) {
+	isNotifications := func(p api.Protection) bool { return p.Name == api.ProtectionNotifications }
+	if len(status.Workloads) == 0 || slices.ContainsFunc(status.Protections, isNotifications) {
+		return
+	}
+
+	output.PrintWrapped(w, "NEXT  ", "Set up notifications, because nobody would hear of an alarm")
+	output.PrintWrapped(w, "      ", a.Advise("Run `colloid cluster policy add notifyd 'webhook ntfy ${WEBHOOK_URL}'`, which asks for the URL."))
+	output.PrintWrapped(w, "      ", "In place of ntfy, you can write slack, alertmanager or json.")
+	fmt.Fprintln(w)
 }
 
 // confirmRemoval asks before a cell is removed that is the last to provide a protection, or has a third replica.

@@ -194,8 +194,9 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 			printAdvisedRedundancy(w, s.App, redundancy)
 			fmt.Fprintln(w)
 		}
+		adviseOnNotifications(w, s.App, status)
 		printSelf(w, status.Cell, v.verbose)
-		return printCluster(w, status)
+		return printCluster(w, s, status)
 	case len(list) == 1:
 		return printProject(w, s, status, list[0])
 	case len(status.Workloads) == 1:
@@ -283,7 +284,7 @@ func (v statusView) watch(ctx context.Context, a *client.App) error {
 }
 
 // printCluster prints the cells, workloads and conflicts.
-func printCluster(w io.Writer, status *api.Status) error {
+func printCluster(w io.Writer, s *client.Session, status *api.Status) error {
 	alive, members := 0, 0
 	for _, c := range status.Cells {
 		if c.State != api.MemberGone {
@@ -326,7 +327,7 @@ func printCluster(w io.Writer, status *api.Status) error {
 	}
 
 	for _, c := range status.Conflicts {
-		printConflict(w, c)
+		printConflict(w, c, s.Authors(status, c.Key, c.Values))
 	}
 
 	return nil
@@ -429,11 +430,11 @@ func describeInstance(i api.InstanceInfo) string {
 	return strings.Join(notes, ", ")
 }
 
-func printConflict(w io.Writer, c api.ConflictInfo) {
+func printConflict(w io.Writer, c api.ConflictInfo, authors []string) {
 	fmt.Fprintf(w, "\nCONFLICT on %s: %d values were written at the same time\n", output.Printable(c.Key), len(c.Values))
 	texts := client.DescribeValues(c.Key, c.Values)
-	for i, v := range c.Values {
-		fmt.Fprintf(w, "  %d  %s  by cell %s at {%s}\n", i+1, texts[i], v.Actor, client.DotOf(v))
+	for i, author := range authors {
+		fmt.Fprintf(w, "  %d  %s  by %s\n", i+1, texts[i], author)
 	}
 
 	if cell, drain := drainedCell(c.Key); drain {

@@ -157,3 +157,10 @@ func (p *Project) DefiningFiles() []string {
 	}
 	return files
 }
+
+// LacksRestart reports whether the file leaves the restart policy of a workload open.
+func (p *Project) LacksRestart(name string) bool {
+	s := p.model.Services[p.ServiceOf(name)]
+	native, _ := s.Extensions[extension].(map[string]any)
+	return s.Restart == "" && orZero(orZero(s.Deploy).RestartPolicy).Condition == "" && native["restart"] == nil
+}

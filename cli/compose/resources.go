@@ -50,6 +50,27 @@ func (p *Project) Networks() (all []Resource) {
 	return all
 }
 
+// SpellingsOf returns the chosen names of the volumes and networks that a converted service uses.
+func (p *Project) SpellingsOf(spec *workload.Spec) (all []workload.Spelling) {
+	for _, key := range sorted(p.model.Volumes) {
+		config := p.model.Volumes[key]
+		r := p.resource(key, config.Name, config.External)
+		isIt := func(v workload.Volume) bool { return v.Name == r.Name }
+		if r.IsExplicit && slices.ContainsFunc(spec.Volumes, isIt) {
+			all = append(all, workload.Spelling{Name: r.Name, Written: config.Name})
+		}
+	}
+
+	for _, key := range sorted(p.model.Networks) {
+		config := p.model.Networks[key]
+		r := p.resource(key, config.Name, config.External)
+		if r.IsExplicit && slices.Contains(spec.Networks, r.Name) {
+			all = append(all, workload.Spelling{IsNetwork: true, Name: r.Name, Written: config.Name})
+		}
+	}
+	return all
+}
+
 // translatePartly translates a service, and leaves out the keys that have problems.
 func (p *Project) translatePartly(config types.ServiceConfig, files *filetree.Project) *service {
 	scratch := &Project{Name: p.Name, Spelling: p.Spelling, Used: map[string]bool{}, model: p.model, files: files, absolute: p.absolute}

@@ -127,7 +127,8 @@ func (s *service) lifecycle() {
 		s.job = s.job || other.DependsOn[s.Name].Condition == types.ServiceConditionCompletedSuccessfully
 	}
 
-	// As under Docker, a service that has finished stays stopped. Unlike there, one that fails is restarted.
+	// As under Docker, a service that has finished stays stopped. Unlike there, one that fails is restarted, unless it looks like
+	// a task; see workload.Spec.LooksLikeTask.
 	if policy == "" && !s.job {
 		policy = "on-failure"
 	}

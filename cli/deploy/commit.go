@@ -133,7 +133,7 @@ func (w *writer) put(key string, change client.Change, planned plan.Result) (_ p
 
 	if planned == plan.Conflict {
 		w.hasConflict = true
-		AdviseOnConflict(w.session.App, change.Basis)
+		AdviseOnConflict(w.session, change.Basis)
 	}
 	if !planned.IsWrite() {
 		return planned, nil
@@ -166,7 +166,7 @@ func (w *writer) lostRace(key string, change client.Change, now *client.Stored) 
 
 	w.hasConflict = true
 	w.session.App.Talk("colloid: %s was modified concurrently\n  %s", client.NameOf(key), remedy)
-	AdviseOnConflict(w.session.App, now)
+	AdviseOnConflict(w.session, now)
 	return plan.Conflict
 }
 

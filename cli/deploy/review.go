@@ -239,7 +239,7 @@ func PrintChanges(a *client.App, changes []string) {
 func (c *Change) adviseOnConflicts() (err error) {
 	for _, st := range c.Document().Steps {
 		if st.Result == string(plan.Conflict) {
-			AdviseOnConflict(c.session.App, c.registers.Get(st.Key))
+			AdviseOnConflict(c.session, c.registers.Get(st.Key))
 			err = ErrConflict
 		}
 	}
@@ -247,17 +247,19 @@ func (c *Change) adviseOnConflicts() (err error) {
 }
 
 // AdviseOnConflict prints a key's conflicting values, if any, and how to resolve them on standard error.
-func AdviseOnConflict(a *client.App, entries *client.Stored) {
+func AdviseOnConflict(s *client.Session, entries *client.Stored) {
 	if !client.InConflict(entries) {
 		return
 	}
 
+	a := s.App
 	a.Talk("colloid: %s has %d concurrent values; updates wait until you choose one:", client.NameOf(entries.Key), len(entries.Entries))
 	texts := client.DescribeValues(entries.Key, entries.Entries)
-	for i, v := range entries.Entries {
-		a.Talk("  %d  %s  (written by cell %s, sequence %d)", i+1, texts[i], v.Actor, v.Sequence)
+	for i, author := range s.Authors(nil, entries.Key, entries.Entries) {
+		a.Talk("  %d  %s  (written by %s)", i+1, texts[i], author)
 	}
 
-	a.Talk("colloid: choose one with `%s`, or write another with --from-file FILE",
+	a.Talk("colloid: compare them with `%s`. Choose one with `%s`, or write another with --from-file FILE",
+		cmdline.Format("colloid get %s", client.NameOf(entries.Key)),
 		cmdline.Format("colloid resolve %s --seen %s --take N", client.NameOf(entries.Key), entries.Digest))
 }

@@ -48,7 +48,9 @@ func (p *planner) define() {
 	for _, st := range p.Steps {
 		st.awaitNoData()
 		p.chooseDirect(st)
+		p.markTask(st)
 		p.settleEdition(st)
+		p.recordSpellings(st)
 		p.compare(st)
 	}
 }

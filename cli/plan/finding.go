@@ -49,6 +49,7 @@ const (
 	CodeFileReplaced     Code = "file-replaced"     // a directory takes the place of a file
 	CodeUnreadGroup      Code = "unread-group"      // a new volume may have its data elsewhere
 	CodeResourceTaken    Code = "resource-taken"    // another project has come to use a volume or a network of an earlier release
+	CodeSameName         Code = "same-name"         // another project spells the name of a volume or a network differently
 	CodeSecondWriter     Code = "second-writer"     // a one-off job runs a service's program on its data
 	CodeOrphanWrites     Code = "orphan-writes"     // a renamed service still runs under its old name
 	CodeImportInUse      Code = "import-in-use"     // a service writes to a path that is being imported

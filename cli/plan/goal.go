@@ -95,6 +95,11 @@ type Desired struct {
 	Reruns    bool // so does a job without a schedule that has completed
 	Recreates bool // the workload gets new containers, even if its definition stays
 
+	// MayBeTask is set for a Compose service without the key restart, unless it is known to keep running.
+	MayBeTask bool
+	// Spellings has the chosen names of the volumes and networks of a Compose service.
+	Spellings []workload.Spelling
+
 	IsInspected bool // the image's configuration has been read, so Spec.ImageVolumes is complete
 	IsPushed    bool // no registry has the image
 

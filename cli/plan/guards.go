@@ -51,6 +51,7 @@ var guards = []guard{
 
 	{code: CodeVolumeDropped, level: LevelRefuse, concerns: isRedefined, refuse: checkDroppedVolumes},
 	{code: CodeVolumeMissing, level: LevelRefuse, concerns: isRedefined, refuse: checkExternalVolumes},
+	{code: CodeSameName, level: LevelRefuse, concerns: isRedefined, refuse: checkSpellings},
 	{code: CodeOldFiles, level: LevelRefuse, concerns: isRedefined, refuse: checkOldFiles},
 	{code: CodeEditDiscarded, level: LevelRefuse, concerns: isRedefined, refuse: checkEdits},
 	{code: CodeVolumeScaled, level: LevelRefuse, concerns: isWritten, check: checkSharedImageVolumes, sparesRestores: true},

@@ -108,7 +108,6 @@ func (b *backupSetup) run(ctx context.Context) error {
 	}
 
 	b.app.Data("backups go to %s", b.destination)
-	b.app.Talk("To make a backup without waiting for the schedule, run `colloid backups now`.")
 	return nil
 }
 

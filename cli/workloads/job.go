@@ -133,7 +133,7 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 	flags.files.registerPullPolicy(command)
 	flags.build.register(command)
 	flags.files.registerSelfContained(command)
-	a.RegisterAccept(command, accept.NewVolume, accept.NoSnapshot)
+	a.RegisterAccept(command, accept.NewVolume, accept.NoSnapshot, accept.SameName)
 	flags.attach.register(a, command)
 	set := command.Flags()
 	set.SetInterspersed(false)
@@ -402,6 +402,7 @@ func (f *jobFlags) createJob(ctx context.Context, s *client.Session, d draft, di
 	if f.project != nil {
 		job.UnreadGroups = f.project.unreadFor(job.Spec)
 		job.MissingVolumes = f.project.missingVolumes(job.Spec)
+		job.Spellings = f.project.SpellingsOf(job.Spec)
 	}
 
 	if f.project != nil && f.project.getsImageOf(job.Spec) {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -57,7 +56,7 @@ the values have changed since status printed that digest.`,
 		"read the new value from a file, - for standard input")
 	registerVariables(command, &flags.variables)
 	registerAllowed(command, &flags.allowed)
-	a.RegisterAccept(command, accept.DropVolume, accept.NewVolume)
+	a.RegisterAccept(command, accept.DropVolume, accept.NewVolume, accept.SameName)
 	command.Flags().IntVar(&flags.take, "take", 0, "keep value `N`, as numbered by colloid status")
 	command.Flags().StringVar(&flags.seen, "seen", "", "`DIGEST` of the values the choice is based on")
 	command.Flags().BoolVar(&flags.force, "force", false, "resolve despite a changed volume mount or a suspicious VIP")
@@ -81,7 +80,7 @@ func resolveConflict(ctx context.Context, a *client.App, s *client.Session, name
 			return exit.Errorf(exit.Conflict, "%s is no longer in conflict\n  See `%s`.",
 				client.NameOf(key), cmdline.Format("colloid get %s", client.NameOf(key)))
 		}
-		deploy.AdviseOnConflict(a, entries)
+		deploy.AdviseOnConflict(s, entries)
 		return exit.Errorf(exit.Conflict, "%s has changed since it was shown (now %s)", client.NameOf(key), entries.Digest)
 	}
 
@@ -89,23 +88,24 @@ func resolveConflict(ctx context.Context, a *client.App, s *client.Session, name
 		return exit.Errorf(exit.Failed, "%s is not in conflict\n  To change it, deploy its file.", client.NameOf(key))
 	}
 
-	_ = s.Reveal(entries) // only for showReplaced
+	_ = s.Reveal(entries) // only for describeReplaced
 	if flags.file != "" {
 		return flags.resolveFromFile(ctx, s, entries)
 	}
 
 	if flags.take < 1 || flags.take > len(entries.Entries) {
-		deploy.AdviseOnConflict(a, entries)
+		deploy.AdviseOnConflict(s, entries)
 		return exit.Errorf(exit.Usage, "--take %d: %s has values 1 to %d", flags.take, client.NameOf(key), len(entries.Entries))
 	}
 
 	choice := plan.Edit{Key: key, Action: plan.Take, Value: flags.take - 1}
 	goal := plan.Goal{Edits: []plan.Edit{choice}, Resolves: entries.Digest, Force: flags.force}
+	replaced := describeReplaced(s, entries, entries.Entries[choice.Value].Value) // the commit removes their signatures
 	if _, err := deploy.Commit(ctx, s, goal, deploy.Flags{Yes: flags.yes}); err != nil {
 		return err
 	}
 
-	showReplaced(a, entries, entries.Entries[choice.Value].Value)
+	printAsComment(a, replaced)
 	return nil
 }
 
@@ -134,23 +134,32 @@ func (f resolveFlags) resolveFromFile(ctx context.Context, s *client.Session, en
 	d.Yes = f.yes
 	d.Wait.Timeout = fillTimeout
 	d.Preview = func(c *deploy.Change) (mustAsk bool, err error) {
-		showReplaced(s.App, entries, c.Steps[0].Encoded) // now, because the command can still fail after its write
+		printAsComment(s.App, describeReplaced(s, entries, c.Steps[0].Encoded)) // now, because the command can still fail after its write
 		return false, nil
 	}
 	return d.Run(ctx, s, goal)
 }
 
-// showReplaced prints the settings of the discarded values, so that the operator can make those changes again.
-func showReplaced(a *client.App, entries *client.Stored, chosen []byte) {
-	for _, v := range entries.Entries {
+// describeReplaced lists the settings of the discarded values, so that the operator can make those changes again.
+func describeReplaced(s *client.Session, entries *client.Stored, chosen []byte) (lines []string) {
+	authors := s.Authors(nil, entries.Key, entries.Entries)
+	for i, v := range entries.Entries {
 		if bytes.Equal(v.Value, chosen) || v.Deleted {
 			continue
 		}
 
-		text := client.DescribeValue(entries.Key, v)
+		lines = append(lines, "replaced value, written by "+authors[i]+":")
 		if spec, err := client.FullSpec(v); err == nil {
-			text = strings.Join(workload.Settings(spec), "\n")
+			lines = append(lines, workload.Settings(spec)...)
+		} else {
+			lines = append(lines, client.DescribeValue(entries.Key, v))
 		}
-		a.Talk("# replaced value, written by cell %s, sequence %d:\n%s", v.Actor, v.Sequence, client.Commented(text))
+	}
+	return lines
+}
+
+func printAsComment(a *client.App, lines []string) {
+	for _, line := range lines {
+		a.Talk("# %s", line)
 	}
 }

@@ -292,7 +292,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"Project": true, "ProjectSpelling": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
 		"HasImplicitVolumes": true, "StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true, "Direct": true,
-		"Edit": true}
+		"Edit": true, "Spellings": true}
 
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[Spec]()) {
 		name := field.Name
@@ -303,7 +303,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
 		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")
-		s.ProjectSpelling = "shop_"
+		s.ProjectSpelling, s.Spellings, s.MayBeTask = "shop_", []Spelling{{Name: "a"}}, true
 		s.Accepted = []string{"no-updates"}
 		s.MovedImage.Digest[0] = 1
 		s.Recreation, s.FilesOf = 1, "stateful.db"

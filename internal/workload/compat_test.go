@@ -98,6 +98,7 @@ func recordSpecs(t *testing.T, path string) {
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedReplicas: 2, Generation: 4}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedEveryCell: true, Down: true}).Text = ""
 	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1,
+		MayBeTask: true, Spellings: []Spelling{{true, "a-b", "a_b"}},
 		Edition: 1, Direct: true, Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, LastCells: []uint64{3}, MovedImage: MovedImage{Digest: [32]byte{6}},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("spread.edited", (&Spec{Runtime: RuntimeOCI, Image: "a", EnvironmentDigest: [32]byte{1}}).Edited([32]byte{2}, true)).Text = ""

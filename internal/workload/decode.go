@@ -175,6 +175,8 @@ func (s *Spec) decodeExtension(kind byte, r *reader) {
 		s.MovedImage.decode(r)
 	case tlvEdition:
 		s.Edition = r.byte()
+	case tlvMayBeTask:
+		s.MayBeTask = true
 	case tlvEdit:
 		s.decodeEdit(r)
 	case tlvCPU:

@@ -22,7 +22,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.HasImplicitVolumes = false
 	instance.clearReplication()
 	instance.Priority = 0
-	instance.ProjectSpelling = ""
+	instance.ProjectSpelling, instance.Spellings = "", nil
 	if len(s.HostMounts) == 0 { // otherwise the project decides what the instance may mount
 		instance.Project = ""
 	}

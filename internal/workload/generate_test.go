@@ -259,6 +259,7 @@ func fullService() *Spec {
 		Restart: RestartOnFailure, RestartLimit: 2, DiscardsOutput: true,
 		EnvironmentDigest: [32]byte{3}, Edit: Edit{Release: [32]byte{4}, Files: [32]byte{3}, Base: 5},
 		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"},
+		MayBeTask: true, Spellings: []Spelling{{true, "a-b", "a_b"}},
 		Edition: 1, Direct: true, Incarnation: 1, Recreation: 1, HasImplicitVolumes: true, LastCells: []uint64{0, 7}, MovedImage: MovedImage{[32]byte{1}, [32]byte{2}},
 		HostMounts: []HostMount{{Path: "/etc/localtime", Target: "/t", ReadOnly: true}},
 		Container: Container{

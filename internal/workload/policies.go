@@ -43,9 +43,20 @@ func (s *Spec) restartWord() string {
 // stopped, whatever its restart policy. No program can exit with a negative code.
 const ExitFilledDisk = -2
 
-// GivesUp reports whether a service whose instance has exited for good with a code has used up its RestartLimit. It then keeps
+// GivesUp reports whether a service whose instance has exited for good with a code has used up its restarts. It then keeps
 // its place, and tries again when a dependency returns. A job has simply failed.
-func (s *Spec) GivesUp(exitCode int32) bool { return s.RestartLimit > 0 && !s.Job && exitCode > 0 }
+func (s *Spec) GivesUp(exitCode int32) bool {
+	isLimited := s.RestartLimit > 0 || s.LooksLikeTask()
+	return isLimited && !s.Job && exitCode > 0
+}
+
+// LooksLikeTask reports whether a service may be a one-off task, such as one that sends mail, which a restart would repeat. Unless
+// it has a dependant or has been good, such a service gets no restarts.
+func (s *Spec) LooksLikeTask() bool {
+	isReachable := len(s.Ports)+len(s.VIPs)+len(s.Ingress) > 0 || s.NetworkMode == NetworkHost
+	hasDefaultPolicy := !s.Job && s.Restart == RestartOnFailure && s.RestartLimit == 0
+	return s.MayBeTask && hasDefaultPolicy && !isReachable
+}
 
 func readDiscardOutput(r *blockReader, s *syntax.Statement) {
 	r.spec.DiscardsOutput = r.boolean(s.Arguments[0])

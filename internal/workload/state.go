@@ -15,6 +15,11 @@ type State struct {
 	// Edition is the CurrentEdition of the CLI that created a Compose service. It counts for InstanceDigest, because an older
 	// host cannot leave it out.
 	Edition uint8
+	// MayBeTask marks a Compose service that was created without the key restart; see [Spec.LooksLikeTask]. It counts for
+	// InstanceDigest, because an older host cannot leave it out.
+	MayBeTask bool
+	// Spellings has the chosen names of the service's volumes and networks, as its Compose file writes them.
+	Spellings []Spelling
 	// Direct gives a proxy its ProxyPorts as ordinary published ports, in front of the edges. The cluster then has no routes.
 	Direct bool
 	Stop

@@ -23,6 +23,7 @@ const (
 	tlvMovedImage        = 17 // two SHA-256: in the cluster, and in the registry
 	tlvEdition           = 18 // u8
 	tlvEdit              = 20 // the SHA-256 of the release's environment, and Edit.Base 8
+	tlvMayBeTask         = 26 // no value
 
 	tlvCritical = 0x80
 
@@ -39,7 +40,8 @@ const (
 // tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	between := func(first, last byte) bool { return first <= kind && kind <= last }
-	return between(tlvReplicationFactor, tlvEdition) || kind == tlvEdit || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
+	isInformative := between(tlvReplicationFactor, tlvEdition) || kind == tlvEdit || kind == tlvMayBeTask
+	return isInformative || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
 }
 
 // tlvRepeats reports whether a known type may occur more than once.

@@ -129,7 +129,7 @@ func isRoutineExit(spec *workload.Spec, actual *runstate.Actual) bool {
 // watchFailure reports an instance that has not been ready for too long, so that placement tries another cell.
 func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	// On another cell, the count of its restarts would begin again.
-	if l.spec.RestartLimit > 0 && l.actual.ExitCode > 0 {
+	if l.hasGivenUp() || (l.spec.RestartLimit > 0 && l.actual.ExitCode > 0) {
 		return
 	}
 

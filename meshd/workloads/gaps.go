@@ -170,7 +170,7 @@ func (g *gaps) enqueueOthers(view *workloadView) {
 func (g *gaps) endBackoffs(returned *workloadView) {
 	for _, other := range g.views.members(returned) {
 		// The end of a backoff would renew a limit too; see renewRestarts.
-		if other != returned && other.spec.RestartLimit == 0 {
+		if other != returned && !g.views.limitsRestarts(other) {
 			other.endBackoffs()
 		}
 	}
@@ -181,7 +181,8 @@ func (g *gaps) endBackoffs(returned *workloadView) {
 // endBackoffs lets the local instances that have exited before try again with the workload's next decision.
 func (v *workloadView) endBackoffs() {
 	for _, l := range v.local {
-		if l.exists() && l.actual.Restarts > 0 {
+		hasExited := l.actual.Restarts > 0 || l.hasGivenUp()
+		if l.exists() && hasExited {
 			l.resetsBackoff = true
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/runstate"
 	"colloid.net/meshd/workloads/summary"
 )
 
@@ -25,6 +26,10 @@ func (l *localInstance) mayFinish() bool {
 		return true
 	}
 	return l.spec.Restart != workload.RestartAlways && !l.spec.GivesUp(l.actual.ExitCode)
+}
+
+func (l *localInstance) hasGivenUp() bool {
+	return l.exists() && l.actual.State == runstate.Exited && l.spec.GivesUp(l.actual.ExitCode)
 }
 
 // halt returns why a host has halted a replica of the revision in effect.
@@ -70,12 +75,51 @@ func (v *workloadView) hasGivenUp() bool {
 	return count > 0 && count >= v.plan.Desired
 }
 
+// runsOnce reports whether a service gets no restarts, because nothing shows that it is meant to keep running.
+func (v *views) runsOnce(view *workloadView) bool {
+	if view.spec == nil || !view.spec.LooksLikeTask() {
+		return false
+	}
+
+	_, hasBeenGood := v.rollout(view).revisions[schema.RolloutGood]
+	isDependant := func(other *workloadView) bool {
+		return slices.ContainsFunc(other.spec.DependsOn, func(d workload.Dependency) bool { return d.Name == view.name })
+	}
+	return !hasBeenGood && !slices.ContainsFunc(v.members(view), isDependant)
+}
+
+// limitsRestarts reports whether a workload can use up its restarts.
+func (v *views) limitsRestarts(view *workloadView) bool {
+	return view.spec != nil && (view.spec.RestartLimit > 0 || v.runsOnce(view))
+}
+
+// taskRule is what meshd has told runnerd about the restarts of an instance.
+type taskRule uint8
+
+const (
+	taskRuleUnknown taskRule = iota // as after a restart of meshd
+	taskRestarts
+	taskRunsOnce
+)
+
+func taskRuleOf(start runstate.Action) taskRule {
+	if start.RunsOnce {
+		return taskRunsOnce
+	}
+	return taskRestarts
+}
+
+// hasOutdatedTaskRule reports whether runnerd may still end an instance at a failure, although the service has been good since.
+func (sv *supervisor) hasOutdatedTaskRule(view *workloadView, l *localInstance) bool {
+	mayRunOnce := l.exists() && l.spec.LooksLikeTask() && l.taskRule != taskRestarts
+	return mayRunOnce && view.spec != nil && !sv.views.runsOnce(view)
+}
+
 // renewRestarts gives the local dependants of a service all their restarts again, because the service has moved or restarted.
 func (g *gaps) renewRestarts(returned *workloadView) {
 	var dependants []*workloadView
 	for view := range g.cells.get(g.self).workloads {
-		isLimited := view.spec != nil && view.spec.RestartLimit > 0 && !view.isJob()
-		if isLimited && g.views.needs(view, returned) {
+		if g.views.limitsRestarts(view) && !view.isJob() && g.views.needs(view, returned) {
 			dependants = append(dependants, view)
 		}
 	}
@@ -95,5 +139,5 @@ func (v *views) needs(view, other *workloadView) bool {
 	}
 
 	// Two services that fail by turns must not keep each other going.
-	return other.spec.RestartLimit == 0 && slices.Contains(v.required(view), other)
+	return !v.limitsRestarts(other) && slices.Contains(v.required(view), other)
 }

@@ -44,6 +44,7 @@ type localInstance struct {
 	reason     decide.Reason // for the reservation, which the start logs
 	previous   wire.CellID   // the cell from which the replica is coming here; 0 once it has started
 	routePorts []uint16      // of the last start that was sent
+	taskRule   taskRule      // likewise
 	// A start waits while the archive is being written, and until peers have had time to learn of it.
 	unrecorded bool
 	notBefore  clock.Instant
@@ -467,6 +468,7 @@ func (sv *supervisor) command(view *workloadView) {
 		if sv.send(view, action) {
 			l.asked, l.routePorts = sv.host.Now(), action.RoutePorts
 			l.resetsBackoff = false
+			l.taskRule = taskRuleOf(action)
 			sv.wakeAt(view, l.asked.Add(runstate.RepeatInterval))
 		}
 	}
@@ -503,7 +505,7 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action ru
 		action.Kind, action.Spec = runstate.Start, l.actual.Spec
 	case l.isWarmingUp() && view.spec != nil && !slices.Equal(l.routePorts, sv.routePorts(view, l)):
 		action.Kind, action.Spec = runstate.Start, l.actual.Spec // a corrected route must not need a new instance
-	case l.resetsBackoff && view.spec != nil:
+	case l.resetsBackoff && view.spec != nil, sv.hasOutdatedTaskRule(view, l):
 		action.Kind, action.Spec = runstate.Start, l.actual.Spec
 	default:
 		return action, false
@@ -512,6 +514,7 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action ru
 	if action.Kind == runstate.Start {
 		action.RoutePorts = sv.routePorts(view, l)
 		action.ResetBackoff = l.resetsBackoff
+		action.RunsOnce = sv.views.runsOnce(view)
 	}
 
 	return action, true

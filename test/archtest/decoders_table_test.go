@@ -5,6 +5,7 @@ const delegatesTo = "delegates to "
 
 // unfuzzed maps "package function" to the reason why that decoder has no fuzz target.
 var unfuzzed = map[string]string{
+	"addons/backup Try":                        "passes the policy to ParsePolicy, which is fuzzed",
 	"test/compat ReadJSON":                     "reads the repository's own fixtures",
 	"internal/helper checkFormat":              "only compares the text with a constant",
 	"cli/cluster readUsage":                    "passes the frames to attach.ParseUsage, which is fuzzed",

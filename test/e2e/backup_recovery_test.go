@@ -159,11 +159,14 @@ func (f *fixture) startS3(users string) string {
 		f.t.Fatal(err)
 	}
 
-	server := exec.CommandContext(f.t.Context(), weed, "server", "-dir=.", "-ip="+address, "-s3", "-s3.config=s3.json",
+	// SeaweedFS puts sockets with fixed names into /tmp, through which two servers would take each other's requests.
+	const withOwnTemporary = `mount --bind "$PWD" /tmp && cd /tmp && exec "$@"`
+	server := exec.CommandContext(f.t.Context(), "unshare", "--mount", "sh", "-c", withOwnTemporary, "sh",
+		weed, "server", "-dir=.", "-ip="+address, "-s3", "-s3.config=s3.json",
 		"-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock", "-volume.max=100",
 		"-volume.minFreeSpace=0", "-master.volumeSizeLimitMB=1024", "-master.telemetry=false")
 	server.Dir = directory
-	server.Env = append(os.Environ(), "TMPDIR="+directory)
+	server.Env = append(os.Environ(), "TMPDIR=/tmp", "PWD="+directory)
 	if err := f.Outside(server.Start); err != nil {
 		f.t.Fatal(err)
 	}

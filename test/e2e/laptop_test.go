@@ -232,7 +232,7 @@ func TestRemoteSigning(t *testing.T) {
 	for _, line := range []string{"env V 2", "env V 3"} {
 		l.shell("colloid apply --wait -f " + f.config(1, line))
 	}
-	l.shell("colloid rollback hello 1 --yes", "env V changes", "hello updated")
+	l.shell("colloid rollback hello 1 --yes", "env V", "hello updated")
 
 	other := l.shell("COLLOID_OPERATOR_KEY=other.key colloid trust operator keygen 2>/dev/null")
 	l.shell(fmt.Sprintf("sed -i s/%s/%s/ .config/colloid/contexts.json", strings.TrimSpace(root), strings.Fields(other)[2]))

@@ -39,6 +39,44 @@ func TestHalts_AServiceGivesUpOnOneHost(t *testing.T) {
 	s.expectAlarms(api.AlarmWorkloadFailed)
 }
 
+func withoutRestartKey(w *workload.Spec) {
+	w.Project, w.Restart, w.MayBeTask = "shop", workload.RestartOnFailure, true
+}
+
+func TestHalts_ANewTaskRunsOnce(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	runs := s.countFailures("spread.task")
+	asMember := func(w *workload.Spec) { w.Project = "shop" }
+
+	s.release("spread.other", "/bin/a", 15*time.Second, asMember)
+	s.release("spread.task", imageCrashes, 4*time.Minute, withoutRestartKey)
+	s.release("spread.other", "/bin/b", time.Minute, asMember)
+	if *runs != 1 {
+		t.Errorf("%d runs, want 1", *runs)
+	}
+	s.expectState("spread.task", api.WorkloadFailed)
+	s.expectAlarms(api.AlarmWorkloadFailed)
+
+	s.release("spread.client", "/bin/a", time.Minute, asMember, func(w *workload.Spec) { w.DependsOn = []workload.Dependency{{Name: "task"}} })
+	if *runs < 3 {
+		t.Errorf("%d runs of a service with a dependant, want several", *runs)
+	}
+}
+
+func TestHalts_AWorkerThatHasBeenGoodIsRestarted(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	s.release("spread.db", "/bin/a", 15*time.Second, asShopDatabase)
+	s.release("spread.worker", imageNeeds, 30*time.Second, withoutRestartKey, asShopApplication)
+
+	runs := s.countFailures("spread.worker")
+	s.release("spread.db", "/bin/a", time.Minute, asShopDatabase, func(w *workload.Spec) { w.Replicas = 0 })
+	if *runs < 2 {
+		t.Errorf("%d runs, want several", *runs)
+	}
+}
+
 func TestHalts_AServiceStartsAgainAfterItsDependency(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3, Machine{})

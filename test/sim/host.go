@@ -76,7 +76,8 @@ type instance struct {
 	conduct
 
 	routePorts       []uint16 // on which it must listen to become ready
-	awaitsWithdrawal bool     // see runstate.Actual
+	runsOnce         bool
+	awaitsWithdrawal bool // see runstate.Actual
 }
 
 func newHost(n *Node) *host {
@@ -206,6 +207,8 @@ func (h *host) start(action runstate.Action) {
 		if i.state == runstate.Starting {
 			i.routePorts = action.RoutePorts
 		}
+		action.ResetBackoff = action.ResetBackoff || (i.runsOnce && !action.RunsOnce)
+		i.runsOnce = action.RunsOnce
 		h.edit(i, action)
 		h.hand(i, action.Environment)
 		hasGivenUp := i.state == runstate.Exited && i.runs.GivesUp(i.exitCode)
@@ -234,7 +237,8 @@ func (h *host) start(action runstate.Action) {
 	delete(h.held, action.ID) // the instance takes over its prefetch
 	h.nextPID++
 	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: runstate.Starting,
-		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil, routePorts: action.RoutePorts}
+		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil, routePorts: action.RoutePorts,
+		runsOnce: action.RunsOnce}
 	i.edit = spec.EditID()
 	if reason := h.refusal(spec); reason != "" {
 		h.deny(i, reason)

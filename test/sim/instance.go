@@ -190,7 +190,7 @@ func (h *host) ended(i *instance, code int32, pause time.Duration) {
 	i.exitCode = code
 	completed := code == 0 && i.runs.Restart == workload.RestartOnFailure
 	isInterrupted := code == runstate.ExitUnknown && !i.runs.Job && h.canLaunch()
-	if code > 0 && i.runs.RestartLimit > 0 {
+	if code > 0 && (i.runs.RestartLimit > 0 || i.runsOnce) {
 		i.failures++
 	}
 

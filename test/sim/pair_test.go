@@ -92,6 +92,31 @@ func TestAVolumeGrowsWithItsClusterAndThenFailsOver(t *testing.T) {
 	c.awaitWrite(20 * time.Second)
 }
 
+func TestNewHostsRaiseNoWarningWhileTheyAreFilled(t *testing.T) {
+	c := newSmallCluster(t, 1)
+	first := c.owner()
+	for range 2 {
+		n := c.AddNode()
+		n.Boot()
+		n.Connect(first)
+	}
+
+	isLearner := func(r api.VolumeReplica) bool { return !r.Voter }
+	until(t, c.World, 2*time.Minute, "three copies", func() bool {
+		status := statusOf(t, first)
+		voters, _ := c.countVoters(c.history())
+
+		// The votes that follow take a few commits, which is too short for a notification.
+		for _, alarm := range status.Alarms {
+			hasSecondVoter := len(slices.DeleteFunc(slices.Clone(status.Volumes[0].Replicas), isLearner)) > 1
+			if !hasSecondVoter && alarm.Code == api.AlarmVolumeDegraded && alarm.Severity != api.Info {
+				t.Fatalf("got the %s %q", alarm.Severity, alarm.Text)
+			}
+		}
+		return voters == 3 && status.Volumes[0].State == api.VolumeOK
+	})
+}
+
 func TestAVolumeShrinksWithItsCluster(t *testing.T) {
 	c := newSmallCluster(t, 3)
 	for copies := 2; copies >= 1; copies-- {

@@ -29,7 +29,7 @@ func TestStatusOutputAndExitCode(t *testing.T) {
 		"cell " + clitest.LocalCell + "  active", "up 1h1m", "runnerd connected\n    note: no cgroups",
 		"CELLS  1 of 2 alive", "12.3s ago",
 		"\napi   process  1/2    unsatisfied  one, two\n  1 cell is too few\n  api/1 on two (backoff, to be replaced or removed, 3 restarts)",
-		"CONFLICT on spread.web: 2 values", "  1  replicas=2, image=example.org/web:1, sha256=1b0bb9e04a8c  by cell 00000000000000a1 at {00000000000000a1:1}",
+		"CONFLICT on spread.web: 2 values", "  1  replicas=2, image=example.org/web:1, sha256=1b0bb9e04a8c  by admin on one\n",
 		"colloid resolve spread.web --seen " + d.Status.Conflicts[0].Digest + " --take N",
 		"critical  disk is full?[1m [disk-full]\n          free some",
 	} {
@@ -292,4 +292,15 @@ func TestATakeoverSkipsReplicasThatAreNotSound(t *testing.T) {
 
 	d.Status.Volumes[0].Replicas[1].Reachable = true
 	d.Run("", "volumes", "promote", "--from", "two", "--yes").ExpectError(t, 1, "has not been declared dead")
+}
+
+func TestStatusNamesNotificationsUntilAWebhookIsSet(t *testing.T) {
+	d := clitest.New(t)
+	d.Status = d.SampleStatus()
+	for _, protections := range [][]api.Protection{nil, {{Name: api.ProtectionNotifications, Cells: []string{clitest.LocalCell}}}} {
+		d.Status.Protections = protections
+		if said := d.Run("", "status").Output; strings.Contains(said, "policy add notifyd") != (protections == nil) {
+			t.Errorf("with %v, status says:\n%s", protections, said)
+		}
+	}
 }

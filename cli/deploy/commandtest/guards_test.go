@@ -131,6 +131,12 @@ func scenarios() []scenario {
 			before: service("db", ""), after: service("db", "scale: 2"), through: []string{apply, apply + " --force", fromFile, "scale shop-db=2"},
 		},
 		{
+			code: plan.CodeSameName, level: refuse, says: `"a_b" of project blog`,
+			neighbours: strings.Replace(service("db", "networks: [a]"), "shop", "blog", 1) + "networks: {a: {name: a_b}}",
+			before:     service("db", ""), after: service("db", "networks: [a]") + "networks: {a: {name: a-b}}",
+			through: []string{apply, apply + " --force", fromFile}, spares: []string{apply + " --accept same-name=a-b"},
+		},
+		{
 			code: plan.CodeVolumeMissing, level: refuse, says: "external volume data does not exist",
 			before: service("db", ""), after: strings.Replace(service("db", mounted), "{}", "{external: true}", 1),
 			through: []string{apply, apply + " --force", fromFile, run + " true"}, spares: []string{apply + " --accept new-volume"},

@@ -34,6 +34,10 @@ func (m *Move) checkContainers(ctx context.Context) error {
 		m.survey.checkHealth(c)
 		m.survey.checkHostName(c)
 
+		if c.State.Running { // it is a service, even if it fails once at its first start here
+			m.survey.workloadOf(c).MayBeTask = false
+		}
+
 		for _, network := range c.NetworkSettings.Networks {
 			m.hostPorts = append(m.hostPorts, host.portsUsedFrom(network.IPAddress, network.GlobalIPv6Address)...)
 		}

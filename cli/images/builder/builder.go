@@ -101,7 +101,9 @@ func (b Builder) Build(ctx context.Context, arguments []string, log io.Writer) e
 		subcommand = append(subcommand, "--signature-policy="+policy)
 	}
 
+	arguments, variables := withoutCredentials(arguments)
 	command := b.command(ctx, append(subcommand, arguments...)...)
+	command.Env = append(os.Environ(), variables...)
 	command.Stdout = log
 	command.Stderr = log
 	if err := command.Run(); err != nil {

@@ -19,7 +19,7 @@ func TestResolvePrintsDiscardedValue(t *testing.T) {
 			t.Fatal("the wrong value was chosen")
 		}
 
-		r.ExpectError(t, 0, "#     replicas 2")
+		r.ExpectError(t, 0, "\n# replicas 2\n")
 		if strings.Contains(r.Errors, "replicas 5") {
 			t.Errorf("the chosen value is reported as replaced: %q", r.Errors)
 		}
@@ -99,13 +99,13 @@ func TestGetShowsAllValuesOfAConflict(t *testing.T) {
 	d.Run("", "get", "spread.none").ExpectError(t, exit.Failed, "not found")
 }
 
-// Values must be distinguishable even if their summaries are equal.
+// Values must be distinguishable even if their summaries are equal, but arguments may be secret.
 func TestConflictShowsDifferences(t *testing.T) {
 	d := clitest.New(t)
 	d.Hold("spread web {\n process /b\n args 711\n}\n")
 	d.Hold("spread web {\n process /b\n args 723\n}\n")
 	r := d.Run("spread web {\n process /nowhere/b\n}\n", "apply", "-f", "-")
-	if r.Exit != exit.Conflict || !strings.Contains(r.Errors, "args 711") || !strings.Contains(r.Errors, "args 723") {
+	if r.Exit != exit.Conflict || !strings.Contains(r.Errors, "/b, args  (") || !strings.Contains(r.Errors, "`colloid get web`") {
 		t.Errorf("exit %d, errors %q", r.Exit, r.Errors)
 	}
 }

@@ -39,8 +39,8 @@ func TestOnlyADeployedServiceKeepsAValueThatYAMLAlters(t *testing.T) {
 		return d.Run("name: shop\nservices: {web: {image: a, environment: {LARGE: "+large+", "+variables+"}}}", "apply", "-f", "-")
 	}
 
-	apply("UMASK: 022").ExpectError(t, exit.Usage, `Write "022", or "18"`)
+	apply("UMASK: 022").ExpectError(t, exit.Usage, "UMASK: without quotes")
 	apply(`UMASK: "18"`).Expect(t, exit.OK, "shop-web created\n")
 	apply("UMASK: 022").Expect(t, exit.OK, "shop-web unchanged\n")
-	apply("UMASK: 022, SINCE: 2024-03-05").ExpectError(t, exit.Usage, `SINCE`, `Write "2024-03-05"`)
+	apply("UMASK: 022, SINCE: 2024-03-05").ExpectError(t, exit.Usage, "SINCE: without quotes")
 }

@@ -220,6 +220,25 @@ func (r reporter) observed(id wire.CellID) bool {
 	return r.available(id) && r.reachable(id) && !r.host.Self().Booting
 }
 
+// isFilling reports whether the volume lacks copies only because a working host has yet to receive its first snapshot.
+func (r reporter) isFilling(v *api.VolumeStatus) bool {
+	works := func(id wire.CellID) bool {
+		return r.observed(id) && !r.reportOf(id).Damaged && r.reportOf(id).problem == ""
+	}
+	if r.cfg.count(works) < len(r.cfg.members()) {
+		return false
+	}
+
+	working, isAnyEmpty := 0, false
+	for _, e := range r.reports {
+		if works(e.cell) {
+			working++
+			isAnyEmpty = isAnyEmpty || e.Head.Number == 0
+		}
+	}
+	return isAnyEmpty && working >= v.Factor
+}
+
 // state returns the most urgent state that applies to the volume, and adds the alarm for it.
 func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	c := &r.cfg
@@ -264,6 +283,10 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "starting"
 	case slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
 		return "conflict"
+	case copies < wanted && r.isFilling(v):
+		r.raise(api.AlarmVolumeDegraded.New(api.Info, "copying the volume to a new replica",
+			"No action is needed. A new replica counts as a copy once it is complete."))
+		return "degraded"
 	case copies < wanted:
 		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("only %d of %d replicas are healthy",
 			copies, wanted),

@@ -234,7 +234,7 @@ func (r reporter) fastestSync() time.Duration {
 
 // degradedAlarm returns the alarm for a volume with too few healthy replicas. It blames a missing cell only if there is one.
 func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
-	if progress := r.describeFirstCopies(); progress != "" && healthy == r.quorum().size() && len(r.members()) >= wanted {
+	if progress := r.describeFirstCopies(wanted); progress != "" && healthy == r.quorum().size() {
 		return api.AlarmVolumeDegraded.New(api.Info, "copying the volume: "+progress,
 			"No action is needed. A new replica counts as a copy once it is complete.")
 	}
@@ -278,19 +278,37 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 	return alarm
 }
 
-// describeFirstCopies returns the progress of the replicas that do not vote yet, or "" unless all of them are receiving data.
-func (r reporter) describeFirstCopies() string {
+// describeFirstCopies returns the progress of the replicas that the volume is about to get. It returns "" if anything keeps them
+// from reaching the wanted number.
+func (r reporter) describeFirstCopies(wanted int) string {
+	// A new host is a member only once it has created its replica.
+	var newcomers []wire.CellID
+	for _, m := range r.members() {
+		if !m.Voter {
+			newcomers = append(newcomers, wire.CellID(m.Cell))
+		}
+	}
+	for _, cell := range r.allowing() {
+		isNeeded := r.quorum().size()+len(newcomers) < wanted
+		takesReplicas := r.alive(cell) && !r.member(cell).Drained
+		if isNeeded && takesReplicas && !hasCell(r.members(), cell) {
+			newcomers = append(newcomers, cell)
+		}
+	}
+	if r.quorum().size()+len(newcomers) < wanted {
+		return ""
+	}
+
 	total := r.leaderReport().GetStatus().GetAllocatedMib()
 	var parts []string
-	for _, m := range r.members() {
-		cell := wire.CellID(m.Cell)
-		switch s := r.reports[cell].GetStatus(); {
-		case m.Voter:
-		case !r.isUp(m) || !m.Responding || r.awaitsSpace(cell):
+	for _, cell := range newcomers {
+		report := r.reports[cell]
+		isDown := !r.alive(cell) || (report != nil && !r.available(cell))
+		isOverdue := r.lead != nil && r.lead.failing(cell)
+		if isDown || isOverdue || r.awaitsSpace(cell) {
 			return ""
-		default:
-			parts = append(parts, fmt.Sprintf("%v has %d of %d MiB", cell, min(s.AllocatedMib, total), total))
 		}
+		parts = append(parts, fmt.Sprintf("%v has %d of %d MiB", cell, min(report.GetStatus().GetAllocatedMib(), total), total))
 	}
 	return strings.Join(parts, ", ")
 }

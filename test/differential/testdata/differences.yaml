@@ -4,10 +4,10 @@ update of a server:
   result: intended
   colloid: server2-start server1-stop
   text: "The new container starts first, so that no request is lost. `order: stop-first` changes that"
-exit 1 without restart:
+exit 1 without restart, with a port:
   result: intended
   colloid: "2"
-  text: 'A service that fails is restarted, unless it has `restart: "no"`'
+  text: 'A service that fails is restarted if it has a port, a route or a dependant, or has worked before, unless it has `restart: "no"`'
 up repeats an unchanged service that has completed:
   result: intended
   colloid: "no"

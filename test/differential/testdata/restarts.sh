@@ -3,6 +3,7 @@ compose <<'END'
 services:
   finishes: {<<: *box, command: sh -c "echo >>/tmp/runs; echo run $$(wc -l </tmp/runs)"}
   fails: {<<: *box, command: &fail sh -c "echo run; test -e /tmp/failed && exec sleep 1000; touch /tmp/failed; exit 1"}
+  serves: {<<: *box, command: *fail, expose: [80]}
   never: {<<: *box, command: *fail, restart: "no"}
   retries: {<<: *box, command: *fail, restart: on-failure}
   policy: {<<: *box, command: *fail, deploy: {restart_policy: {condition: on-failure}}}
@@ -19,12 +20,13 @@ runs() { logs "$1" | grep -c run; }
 for service in retries policy always; do
 	await "test \$(runs $service) = 2"
 done
-[ "$COMPOSE" != colloid ] || await 'test $(runs fails) = 2'
-await 'runs finishes && runs never && execute sick touch /tmp/sick'
+[ "$COMPOSE" != colloid ] || await 'test $(runs serves) = 2'
+await 'runs finishes && runs fails && runs serves && runs never && execute sick touch /tmp/sick'
 await 'test $(execute sick grep -c "" /tmp/sick) -gt 2'
 
 see 'exit 0 without restart' 'runs finishes'
 see 'exit 1 without restart' 'runs fails'
+see 'exit 1 without restart, with a port' 'runs serves'
 see 'exit 1 with restart no' 'runs never'
 see 'exit 1 with restart on-failure' 'runs retries'
 see 'exit 1 with restart_policy' 'runs policy'
