@@ -56,6 +56,7 @@ func (s *Supervisor) edit(from *session, i *instance, m *runnerpb.Start) {
 	s.write(i)
 
 	i.supplied, i.files.failure = edited.supplied, ""
+	i.lastEdit.Store(edited.supplied)
 	if !hadEnvironment {
 		s.resume(i)
 	}
