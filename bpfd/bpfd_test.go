@@ -267,7 +267,7 @@ func TestCompromisedMeshdStaysInTheRange(t *testing.T) {
 		{Subnet: h.subnet, Port: 51820}, {Subnet: h.subnet, Port: 1<<16 + clusternet.MeshPort}, {},
 	} {
 		h.send(hostile)
-		h.expectTunnel("10.127.0.0/16 10.64.1.0/32 10.64.1.1/32 10.64.2.0/24 198.19.255.1/32")
+		h.expectTunnel("10.127.0.9/32 10.64.1.0/32 10.64.1.1/32 10.64.2.0/24 198.19.255.1/32")
 		rules := h.network.enforced
 		if rules.Address != "" || len(rules.Services) != 1 ||
 			!proto.Equal(rules.Services[0], &bpfpb.Service{Address: service}) {
@@ -293,9 +293,9 @@ func TestUnusablePolicyKeepsTunnelsAndAdmitsNothing(t *testing.T) {
 	setPolicy("typo")
 	h.restart()
 	h.configure(h, peerAt("10.64.2.0"), peerAt("10.64.3.0"))
-	h.expectTunnel("10.127.0.0/16 10.64.1.0/32 10.64.1.1/32 10.64.2.0/24 198.19.255.1/32")
+	h.expectTunnel("10.127.0.9/32 10.64.1.0/32 10.64.1.1/32 10.64.2.0/24 198.19.255.1/32")
 	setPolicy("tunnel wireguard")
-	h.expectTunnel("10.127.0.0/16 10.64.1.0/32 10.64.1.1/32 10.64.2.0/24 10.64.3.0/24 198.19.255.1/32")
+	h.expectTunnel("10.127.0.9/32 10.64.1.0/32 10.64.1.1/32 10.64.2.0/24 10.64.3.0/24 198.19.255.1/32")
 	setPolicy("tunnel none")
 	h.expectTunnel("")
 }

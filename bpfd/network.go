@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/bpfd/balancer"
@@ -99,8 +100,13 @@ func (n *network) restore() {
 }
 
 func (n *network) scan() {
-	if underlay, err := tunnel.ScanUnderlay(n.policy.Policy().Range); err == nil {
+	underlay, err := tunnel.ScanUnderlay(n.policy.Policy().Range)
+	switch {
+	case err == nil:
 		n.underlay, n.scanned = underlay, time.Now()
+	case !errors.Is(err, netlink.ErrDumpInterrupted): // by a change, after which the next scan succeeds
+		n.notices.Post("cannot read the host's routes, so containers may get addresses that are in use: "+err.Error(),
+			"Colloid keeps trying. If this alarm stays, restart colloid-bpfd.")
 	}
 }
 
@@ -118,6 +124,7 @@ func (n *network) reconcile() {
 
 	partial := a
 	next := tunnel.Config{Network: a.admit(n.desired), Range: p.Range, IPv6: sysctl.HasIPv6()}
+	next.Neighbours = filter(n.underlay.Routes, p.Range.Services().Overlaps)
 
 	// New peers and addresses wait for their audit entries. The rest must not, or workloads would call instances that are gone.
 	partial.audited = n.audit(a.added)
@@ -209,7 +216,7 @@ func (n *network) apply() error {
 	}
 
 	// Rules come first, so that no packet passes the tunnel without them.
-	changed := c.Range != old.Range || !proto.Equal(c.Network, old.Network)
+	changed := c.Range != old.Range || !slices.Equal(c.Neighbours, old.Neighbours) || !proto.Equal(c.Network, old.Network)
 	if n.rules == nil || changed {
 		var err error
 		n.rules, err = firewall.Apply(c, n.rules)
@@ -404,6 +411,15 @@ func (n *network) describe() *bpfpb.Host {
 			"Check that the kernel has nftables, and either WireGuard or TUN. "+
 				"To do without the cluster "+
 				"network, run `"+cmdline.Format("colloid cluster policy add bpfd %s --replace", "tunnel "+clusternet.None)+"`."))
+	}
+
+	// Unlike a refusal, this shows before the first service is deployed.
+	for _, route := range n.admitted.Neighbours {
+		if block := p.Range.Services(); route.Bits() <= block.Bits() && p.Tunnel != clusternet.None {
+			host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkNoAddress, api.Warning,
+				fmt.Errorf("this host's network %s covers all of %s, so a new service can get no address", route, block),
+				"Choose another range with `colloid cluster policy add bpfd 'range PREFIX' --replace`."))
+		}
 	}
 
 	for _, r := range n.refusals {

@@ -67,7 +67,9 @@ func validTargets(desired []*bpfpb.Target) (valid []*bpfpb.Target) {
 
 func (a *admission) inClusterNetwork(address netip.Addr) bool {
 	number := clusternet.Number(address)
-	return a.routed(number) || a.Range.Services().Contains(address) || a.Range.IPv6.Contains(address)
+	isNeighbour := clusternet.AnyContains(a.underlay.Routes, address) && !a.taken[number]
+	isForServices := a.Range.Services().Contains(address) && !isNeighbour
+	return a.routed(number) || isForServices || a.Range.IPv6.Contains(address)
 }
 
 func (n *network) applyVIPs(refused map[netip.Addr]string) {

@@ -2,6 +2,7 @@ package runnerd
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,15 +13,18 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"colloid.net/internal/notice"
 	"colloid.net/internal/policyfile"
 	edgepolicy "colloid.net/internal/policyfile/edge"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/clusternet"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
+	"colloid.net/runnerd/policy"
 )
 
 // networkState is the supervisor's view of the container network.
@@ -136,8 +140,7 @@ func (s *Supervisor) checkNetwork() {
 func (n *networkState) updateAlarms(failure error, skipped []podnet.SkippedPort) bool {
 	var alarms []api.Alarm
 	if failure != nil {
-		alarms = append(alarms, api.AlarmNetworkFailing.Critical("cannot repair the container network: "+failure.Error(),
-			"Fix that cause on the host. Colloid tries again every second."))
+		alarms = append(alarms, api.AlarmNetworkFailing.Critical("cannot repair the container network: "+failure.Error(), networkRemedy(failure)))
 	}
 
 	for _, port := range skipped[:min(len(skipped), portWarningsMax)] {
@@ -158,6 +161,41 @@ func (n *networkState) updateAlarms(failure error, skipped []podnet.SkippedPort)
 	}
 
 	return true
+}
+
+// networkRemedy returns the remedy for a failure to set up the container network.
+func networkRemedy(failure error) string {
+	if errors.Is(failure, podnet.ErrResolverPortTaken) {
+		return fmt.Sprintf("Give another port to the program that `ss -tulpn sport = %d` shows on the host.", clusternet.ResolverPort)
+	}
+	return "Fix that cause on the host. Colloid keeps trying."
+}
+
+// probeTimeout is how long the daemons have to make a name resolve.
+const probeTimeout = 10 * time.Second
+
+// probeNetwork fails unless a container could resolve the names of the cluster. It must not run on the loop.
+func (s *Supervisor) probeNetwork(ctx context.Context) error {
+	var settings policy.Network
+	s.do(func() { settings = s.policy.Containers.Network })
+	if s.options.Network == nil || settings.None {
+		return nil // there is no network to test, and host policy decides which containers may run without one
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+
+	err := s.options.Network.Probe(ctx, settings)
+	_, hasRemedy := errors.AsType[*podnet.Refusal](err)
+	switch {
+	case err == nil || hasRemedy:
+		return err
+	case errors.Is(err, podnet.ErrOutsideSubnet):
+		return fmt.Errorf("%w\n  Run `colloid cluster policy rm runnerd pod_network`.", err)
+	case errors.Is(err, podnet.ErrResolverPortTaken):
+		return fmt.Errorf("%w\n  %s", err, networkRemedy(err))
+	}
+	return fmt.Errorf("%w\n  To check the host's firewall and daemons, run `colloid doctor` there.", err)
 }
 
 // readEdgePorts finds the ports on which this host is an edge. Containers may reach them, as everyone else can.

@@ -193,7 +193,7 @@ func (o *operators) admit(conn *packet.Conn) (audit.Source, error) {
 // note audits requests that modify state.
 func (o *operators) note(who audit.Source, request *operator.Request, err error) {
 	switch request.Operation {
-	case operator.OperationList, operator.OperationResolve, operator.OperationCheck, operator.OperationMissing:
+	case operator.OperationList, operator.OperationResolve, operator.OperationCheck, operator.OperationMissing, operator.OperationProbe:
 		return
 	}
 
@@ -256,6 +256,8 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		return o.hashFiles(ctx, q, progress, send)
 	case operator.OperationCheck:
 		return o.check(ctx, q, send)
+	case operator.OperationProbe:
+		return o.supervisor.probeNetwork(ctx)
 	case operator.OperationResolve:
 		// A URL names a module, to which the policy for images does not apply.
 		if strings.Contains(q.Reference, "://") && !q.LoadedOnly {

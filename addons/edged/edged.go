@@ -320,8 +320,7 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 
 	d.cell, d.synced = config.Cell, time.Now()
 	d.routes, d.tunnels = config.Routes, config.Tunnels
-	d.proxy.Containers.Store(&clusternet.Range{IPv4: config.RangeIPv4, IPv6: config.RangeIPv6})
-	d.proxy.HostNetworks.Store(&config.HostNetworks)
+	d.proxy.Containers.Store(&clusternet.Containers{IPv4: config.RangeIPv4, IPv6: config.RangeIPv6, Neighbours: config.HostNetworks})
 	d.updateTrust()
 	d.proxy.SetRoutes(config.Routes)
 	d.isUseless.Store(false)

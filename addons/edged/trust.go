@@ -45,14 +45,14 @@ const tunnelHint = "To trust a tunnel, name its workload with `colloid cluster p
 
 // trustedProxies decides which senders may state a client's address. It is immutable.
 type trustedProxies struct {
-	containers clusternet.Range
+	containers clusternet.Containers
 	prefixes   []netip.Prefix
 	cloudflare bool
 	tunnels    []netip.Addr
 }
 
 // newTrustedProxies combines host policy with the addresses of the containers that the policy names.
-func newTrustedProxies(p edge.Policy, containers clusternet.Range, tunnels []netip.Addr, notices *notice.Board) *trustedProxies {
+func newTrustedProxies(p edge.Policy, containers clusternet.Containers, tunnels []netip.Addr, notices *notice.Board) *trustedProxies {
 	t := &trustedProxies{containers: containers, cloudflare: p.TrustsCloudflare}
 	if len(p.TrustedWorkloads) > 0 {
 		t.tunnels = tunnels

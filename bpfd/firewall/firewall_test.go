@@ -3,9 +3,11 @@ package firewall
 import (
 	"errors"
 	"net"
+	"net/netip"
 	"testing"
 	"time"
 
+	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
@@ -192,4 +194,28 @@ func TestSurvivorOfADeadPeersConnectionIsReset(t *testing.T) {
 	if !netnstest.Echoes(other) {
 		t.Error("the connection of another instance has ended")
 	}
+}
+
+// A provider's private network may lie in the block of service addresses.
+func TestNeighboursAmongTheServiceAddresses(t *testing.T) {
+	const neighbour, unassigned = "10.127.9.7", "10.127.10.7"
+	c := newCell(t)
+	lan := c.host.Attach("private", neighbour, unassigned)
+	c.config.Neighbours = []netip.Prefix{netip.MustParsePrefix("10.127.9.0/24")}
+	c.update(func([]*bpfpb.Service) {})
+
+	c.app.Expect(localApp, neighbour+":80", neighbour+" from "+localApp)
+	c.app.Expect(localApp, unassigned+":80", netnstest.Dropped)
+
+	// runnerd translates a published port like this.
+	const hostAddress = "10.127.9.1"
+	c.host.Do(func() error {
+		b := nft.NewBatch()
+		table := b.Table(nftables.TableFamilyIPv4, "published")
+		chain := b.Chain(table, "arriving", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, 0)
+		b.Rule(chain, nft.ToAddr(netip.MustParseAddr(hostAddress)), nft.Value(netip.MustParseAddr(localDB).AsSlice()...), nft.DNAT(false, 0))
+		_, err := b.Commit(nil)
+		return err
+	})
+	lan.Expect(neighbour, hostAddress+":80", localDB+" from "+neighbour)
 }

@@ -69,12 +69,27 @@ func (f family) balance() {
 	f.confineToOtherHosts(toPublished)
 	f.translateEdge()
 
-	// Conntrack must not remember an untranslated packet to a service that is not configured yet.
-	f.Rule(f.postrouting, toTunnel, nft.To(f.prefix(f.Range.Services())), nft.Drop)
+	f.dropUnassigned()
 	gateway := clusternet.Gateway(f.Subnet)
 	f.Rule(f.containerNAT, fromTunnel, nft.ToAddr(f.addr(gateway)), f.hostPorts,
 		nft.Value(f.target(gateway).AsSlice()...), nft.DNAT(f.ipv6, 0))
 	f.masquerade()
+}
+
+// dropUnassigned drops the packets to a service that is not configured yet. Conntrack would otherwise remember that they are
+// not translated, and the client's further attempts would fail too.
+func (f family) dropUnassigned() {
+	toServices := nft.To(f.prefix(f.Range.Services()))
+	f.Rule(f.postrouting, toTunnel, toServices, nft.Drop)
+	if f.ipv6 {
+		return // the whole block is routed to the tunnel
+	}
+
+	unassigned := f.Branch(f.forward, "unassigned", nft.From(f.local()), toServices)
+	for _, neighbours := range f.Neighbours {
+		f.Rule(unassigned, nft.To(neighbours), nft.Accept)
+	}
+	f.Rule(unassigned, nft.Drop)
 }
 
 // loopBack leads the local instances of a service to themselves. One that checks its health through its own name must
@@ -171,9 +186,15 @@ func (f family) fromPublic() nft.Expr {
 }
 
 // fromEntryPoint matches the connections that this host has translated from a published port or a VIP.
+// It lists the service addresses, because the host's own address may lie among them.
 func (f family) fromEntryPoint() nft.Expr {
+	var services []uint32
+	for _, s := range f.Services {
+		services = append(services, s.Address)
+	}
+
 	originalDestination := slices.Concat(nft.Family(f.ipv6), nft.Expr{&expr.Ct{Key: expr.CtKeyDST, Register: 1}})
-	return slices.Concat(nft.Translated, originalDestination, nft.Not(nft.Within(f.prefix(f.Range.Services()))))
+	return slices.Concat(nft.Translated, originalDestination, nft.Not(f.in("service_addresses", services)))
 }
 
 // acceptOpenPorts lets edges, gateways and other hosts reach the ports that local instances offer to the outside.

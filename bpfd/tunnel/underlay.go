@@ -17,8 +17,8 @@ type Underlay struct {
 	MTU map[netip.Addr]int
 	// Stable lists the global addresses of each interface, sorted and without temporary ones.
 	Stable map[string][]netip.Addr
-	// Routes are the host's routes and addresses inside the cluster's IPv4 range, sorted. A route to a supernet of the
-	// range, such as 10.0.0.0/8, is treated like a default route and left out.
+	// Routes are the host's routes, gateways and addresses inside the cluster's IPv4 range, sorted. A route to a supernet of
+	// the range, such as 10.0.0.0/8, is treated like a default route and left out.
 	Routes []netip.Prefix
 }
 
@@ -43,14 +43,16 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 	add := func(link int, p netip.Prefix) {
 		_, foreign := mtu[link]
 		insideRange := p.Bits() >= r.IPv4.Bits() && p.Overlaps(r.IPv4)
-		covers := func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Overlaps(p) }
-		if foreign && insideRange && !slices.ContainsFunc(u.Routes, covers) {
+		if foreign && insideRange {
 			u.Routes = append(u.Routes, p)
 		}
 	}
 
 	err = netlink.RouteListFilteredIter(netlink.FAMILY_V4, &netlink.Route{}, 0, func(entry netlink.Route) bool {
 		add(entry.LinkIndex, toPrefix(entry.Dst))
+		if entry.Gw != nil { // a provider's gateway need not lie in any subnet of the host
+			add(entry.LinkIndex, single(toAddr(entry.Gw)))
+		}
 		return true
 	})
 	if err != nil {
@@ -67,7 +69,16 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 		}
 	}
 
+	// In this order, a prefix precedes those that it covers.
 	slices.SortFunc(u.Routes, netip.Prefix.Compare)
+	var widest []netip.Prefix
+	for _, p := range u.Routes {
+		if len(widest) == 0 || !widest[len(widest)-1].Overlaps(p) {
+			widest = append(widest, p)
+		}
+	}
+
+	u.Routes = widest
 	return u, err
 }
 

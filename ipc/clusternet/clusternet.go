@@ -20,6 +20,9 @@ const Device = "colloid-net"
 // VIPDevice is the name of the VXLAN interface for the VIP paths tunnel and dsr.
 const VIPDevice = "colloid-vip"
 
+// EdgeName is the name that the resolver answers for every client, with the gateway addresses of the host's subnet.
+const EdgeName = "edge.colloid.internal"
+
 // BridgeMAC is the prefix of the hardware address of runnerd's container bridge.
 const BridgeMAC = "\x02\xc1"
 
@@ -61,6 +64,10 @@ const (
 	WireGuardPort = 12422 // local only; packets are rewritten to and from meshd's port
 )
 
+// ResolverPort is the TCP and UDP port of the containers' resolver on the bridge. Packets are rewritten to and from port 53,
+// which so stays free for a name server of the host.
+const ResolverPort = 12425
+
 // Bounds of the MTU inside the tunnel.
 const (
 	MTUMin = 1280 // required by IPv6; on a smaller path the outer packets are fragmented
@@ -91,25 +98,6 @@ func NewRange(ipv4, ipv6 string) (Range, error) {
 
 // String returns the range as a policy file states it.
 func (r Range) String() string { return r.IPv4.String() + " " + r.IPv6.String() }
-
-// Contains reports whether an address belongs to the cluster network.
-func (r Range) Contains(address netip.Addr) bool {
-	return r.IPv4.Contains(address) || r.IPv6.Contains(address)
-}
-
-// Admits reports whether a list of trusted prefixes covers a client. A container counts only for a prefix within the range:
-// 10.0.0.0/8 means an office or a VPN to whoever writes it, and not the containers of every project.
-func (r Range) Admits(trusted []netip.Prefix, client netip.Addr) bool {
-	containers := r.IPv6
-	if client.Is4() {
-		containers = r.IPv4
-	}
-
-	isContainer := containers.Contains(client)
-	return slices.ContainsFunc(trusted, func(p netip.Prefix) bool {
-		return p.Contains(client) && (!isContainer || p.Bits() >= containers.Bits())
-	})
-}
 
 // Addr converts a number to an IPv4 address.
 func Addr(n uint32) netip.Addr {

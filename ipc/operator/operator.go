@@ -29,6 +29,7 @@ const (
 	OperationMissing = "missing" // Blobs; Missing
 	OperationFiles   = "files"   // Reference, with a digest, and Paths; Progress, then Files
 	OperationCheck   = "check"   // Spec and Launch; Denial, Lacks and Paths
+	OperationProbe   = "probe"   // fails unless a container could resolve the names of the cluster
 )
 
 // Request is one operation and its arguments.

@@ -1566,7 +1566,7 @@ func (x *Usage) GetHistory() bool {
 	return false
 }
 
-// Resolver: the descriptor is a socket on port 53 of the bridge of this host's containers, to answer the
+// Resolver: the descriptor is a socket for the DNS queries on the bridge of this host's containers, to answer the
 // names of workloads on. There is no instance.
 type Resolver struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`

@@ -117,12 +117,14 @@ func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
 		return // retried when the next runnerd reports its network
 	}
 
+	retry := func() { time.AfterFunc(namesRetry, func() { n.daemon.inbox.post(func() { n.ask(server, wanted) }) }) }
 	request := &runnerpb.Attach{What: &runnerpb.Attach_Resolver{Resolver: wanted}}
 	n.daemon.runner.Attach(request, func(file *os.File, err error) {
 		if err != nil {
-			time.AfterFunc(namesRetry, func() { n.daemon.inbox.post(func() { n.ask(server, wanted) }) })
+			retry()
 		} else if err := server.Serve(file, wanted.Stream); err != nil {
-			n.daemon.log.Error("cannot serve DNS to containers", "error", err)
+			n.notices.Post("cannot serve DNS to containers: "+err.Error(), "Colloid keeps trying. If this alarm stays, restart colloid-meshd.")
+			retry()
 		}
 	})
 }

@@ -169,4 +169,12 @@ func (c *Controller) describeMove() string {
 func (c *Controller) Range() clusternet.Range { return cmp.Or(c.own.Range, clusternet.Default) }
 
 // HostNetworks returns this host's own networks that lie within the range, and therefore have no containers.
-func (c *Controller) HostNetworks() []netip.Prefix { return c.own.Routes }
+//
+// A subnet in use stays even if a route comes to overlap it, and its containers must not count as neighbours then.
+func (c *Controller) HostNetworks() []netip.Prefix {
+	networks := clusternet.Without(c.own.Routes, clusternet.Prefix(c.own.Subnet))
+	for _, p := range c.peers {
+		networks = clusternet.Without(networks, clusternet.Prefix(p.claim.Subnet))
+	}
+	return networks
+}

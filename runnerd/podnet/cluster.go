@@ -33,6 +33,12 @@ func clusterSubnets() (ipv4, ipv6 netip.Prefix) {
 	return ipv4, ipv6
 }
 
+// isFreeClusterSubnet reports whether a bridge can have the subnet that bpfd has admitted. bpfd has already compared the subnet
+// with the wider routes, by the range in its policy. A route within the subnet leads to the bridge of another cell on this host.
+func (n *Network) isFreeClusterSubnet(subnet netip.Prefix, bridge string) bool {
+	return n.inUse(subnet, bridge, subnet.Bits()) == ""
+}
+
 // renumber moves the bridge to the cluster's subnets if they have changed. Running containers lose their network, and
 // the caller of Check restarts them.
 func (n *Network) renumber() error {
@@ -43,8 +49,8 @@ func (n *Network) renumber() error {
 	if !movable || !ipv4.IsValid() || unchanged {
 		return nil
 	}
-	if n.inUse(ipv4, n.pool.bridge) != "" {
-		return nil // the interface belongs to another cell on this host
+	if !n.isFreeClusterSubnet(ipv4, n.pool.bridge) {
+		return nil
 	}
 
 	slog.Warn("moving containers to another subnet", "from", n.pool.ipv4, "to", ipv4)

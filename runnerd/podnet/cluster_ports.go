@@ -139,7 +139,7 @@ func (n *Network) SkippedPorts() (skipped []SkippedPort) {
 // busyPortHint returns the remedy for a port that another program uses.
 func busyPortHint(port workload.Port) string {
 	remedy := "Stop that program, or publish another port"
-	if port.Host == resolverPort && !port.Address.IsValid() {
+	if port.Host == dnsPort && !port.Address.IsValid() {
 		remedy = "If that program is systemd-resolved, set DNSStubListener=no in /etc/systemd/resolved.conf and restart it. " +
 			"Or publish the port on one address of a host, as in 192.0.2.1:53:53/" + protocolName(port.Protocol)
 	}

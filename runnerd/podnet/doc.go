@@ -13,6 +13,6 @@
 // Containers can reach each other and the outside, but only DNS and allowed ports on the host, and cannot spoof
 // addresses. The outside can reach only the published ports that the host's firewall accepts.
 //
-// The package needs CAP_NET_ADMIN, CAP_NET_BIND_SERVICE for port 53, CAP_SYS_ADMIN to pin namespaces, and Linux 5.2 or
+// The package needs CAP_NET_ADMIN, CAP_NET_BIND_SERVICE for low ports, CAP_SYS_ADMIN to pin namespaces, and Linux 5.2 or
 // newer. The limits are LeasesMax and PortsMax.
 package podnet

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/clusternet"
 )
 
 // heldPort is the socket that keeps other programs from binding a published port.
@@ -46,7 +47,8 @@ func (r *relay) hold(port workload.Port, target uint16) (*heldPort, error) {
 }
 
 func (r *relay) bind(port workload.Port, portOf func(*net.TCPConn, []byte) uint16) (*heldPort, error) {
-	isShared := port.Host == resolverPort // the resolver has this port on the bridge's addresses
+	// The resolver has its port on the bridge's addresses. During an upgrade, meshd may still have port 53 there.
+	isShared := port.Host == clusternet.ResolverPort || port.Host == dnsPort
 	if port.Protocol != workload.UDP {
 		fd, err := bindTCP(port.BoundTo(), int(port.Host), isShared)
 		if err != nil {

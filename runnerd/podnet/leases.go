@@ -335,8 +335,11 @@ func (p *pool) take(name string, desired lease) (lease, error) {
 func (p *pool) free() (int, error) {
 	room := p.capacity()
 	if len(p.leases) >= room {
-		return 0, fmt.Errorf("all %d addresses of %s and %s %w: give containers a larger range with pod_network",
-			room, p.ipv4, p.ipv6, ErrFull)
+		remedy := "run fewer containers on this host" // with pod_network, they would leave the cluster network
+		if p.fixed {
+			remedy = "give containers a larger range with pod_network"
+		}
+		return 0, fmt.Errorf("all %d addresses of %s and %s %w: %s", room, p.ipv4, p.ipv6, ErrFull, remedy)
 	}
 
 	used := make(map[int]bool, len(p.leases))

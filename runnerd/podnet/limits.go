@@ -110,7 +110,7 @@ func (l *limits) rules(p *pool) *nft.Batch {
 	input := b.Chain(table, "input", nftables.ChainTypeFilter, nftables.ChainHookInput, priority)
 	forward := b.Chain(table, "forward", nftables.ChainTypeFilter, nftables.ChainHookForward, priority)
 	rate := &expr.Limit{Type: expr.LimitTypePkts, Rate: queriesPerSecond, Unit: expr.LimitTimeSecond, Burst: 2000, Over: true}
-	b.Rule(input, nft.Input(p.bridge), nft.UDP, nft.ToPort(resolverPort), container,
+	b.Rule(input, nft.Input(p.bridge), nft.UDP, nft.ToPort(dnsPort), container,
 		update(dynamicSet("queries", remembered, nftables.TypeIPAddr), unix.NFT_DYNSET_OP_UPDATE, rate),
 		update(l.overQueries, unix.NFT_DYNSET_OP_UPDATE), nft.Drop)
 	if l.size == 0 {

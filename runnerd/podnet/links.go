@@ -149,8 +149,17 @@ func isForOutsiders(r netlink.Route) bool {
 	return err == nil && link.Attrs().Name == clusternet.Device
 }
 
-// inUse returns a host route that overlaps p, or "".
-func (n *Network) inUse(p netip.Prefix, bridge string) string {
+// rangeBits returns the length of the default range in the IP version of p. A wider route, such as 10.0.0.0/8 to a provider's
+// private networks, is like a default route: it does not say which addresses are in use.
+func rangeBits(p netip.Prefix) int {
+	if p.Addr().Is6() {
+		return clusternet.Default.IPv6.Bits()
+	}
+	return clusternet.Default.IPv4.Bits()
+}
+
+// inUse returns a host route that overlaps p, or "". It ignores the routes whose prefix is shorter than bitsMin.
+func (n *Network) inUse(p netip.Prefix, bridge string, bitsMin int) string {
 	family, own := netlink.FAMILY_V4, -1
 	if p.Addr().Is6() {
 		family = netlink.FAMILY_V6
@@ -165,12 +174,13 @@ func (n *Network) inUse(p netip.Prefix, bridge string) string {
 	}
 
 	for _, route := range routes {
-		if isDefault(route) || route.LinkIndex == own || isForOutsiders(route) {
+		if isDefault(route) || route.LinkIndex == own {
 			continue
 		}
 		a, _ := netip.AddrFromSlice(route.Dst.IP)
 		ones, _ := route.Dst.Mask.Size()
-		if other := netip.PrefixFrom(a.Unmap(), ones); other.Overlaps(p) {
+		other := netip.PrefixFrom(a.Unmap(), ones)
+		if ones >= bitsMin && other.Overlaps(p) && !isForOutsiders(route) {
 			return other.String()
 		}
 	}

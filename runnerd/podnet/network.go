@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"net/netip"
 	"os"
@@ -20,6 +19,7 @@ import (
 	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/internal/notice"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/clusternet"
 	"colloid.net/runnerd/policy"
 )
 
@@ -259,25 +259,26 @@ func (n *Network) choose(request Request) error {
 		if !p.IsValid() {
 			continue
 		}
-		if other := n.inUse(p, bridge); other != "" {
+		if other := n.inUse(p, bridge, rangeBits(p)); other != "" {
 			return &Refusal{fmt.Sprintf("pod_network %s overlaps the route %s of this host: choose another range", p, other)}
 		}
 	}
 
-	if four, six := clusterSubnets(); !n.pool.fixed && n.inUse(four, bridge) == "" {
+	if four, six := clusterSubnets(); !n.pool.fixed && n.isFreeClusterSubnet(four, bridge) {
 		ipv4, ipv6 = four, six
 	}
 
 	for try := 0; !ipv4.IsValid() || !ipv6.IsValid(); try++ {
 		if try == deriveTries {
-			return &Refusal{"no free address range found for containers: set one with pod_network"}
+			return &Refusal{"this host's routes leave no part of " + clusternet.Default.String() + " free for containers: " +
+				"choose another range with `colloid cluster policy add bpfd 'range PREFIX' --replace`"}
 		}
 
 		four, six := derived(request.Cell, try)
-		if !ipv4.IsValid() && n.inUse(four, bridge) == "" {
+		if !ipv4.IsValid() && n.inUse(four, bridge, rangeBits(four)) == "" {
 			ipv4 = four
 		}
-		if !ipv6.IsValid() && n.inUse(six, bridge) == "" {
+		if !ipv6.IsValid() && n.inUse(six, bridge, rangeBits(six)) == "" {
 			ipv6 = six
 		}
 	}
@@ -331,6 +332,8 @@ func (n *Network) up() error {
 	if _, err := n.ensureBridge(); err != nil {
 		return err
 	}
+
+	_ = n.openResolver() // containers are of use without it; Check tries again, and reports the error
 	if err := n.applyRules(); err != nil {
 		return err
 	}
@@ -344,10 +347,6 @@ func (n *Network) up() error {
 	}
 
 	n.checkLimits()
-	if err := n.openResolver(); err != nil {
-		slog.Error("DNS for containers is unavailable", "error", err) // Check tries again
-	}
-
 	n.ready = true
 	n.options.Changed()
 	return nil
@@ -433,8 +432,8 @@ func (n *Network) retry() error {
 		failures = append(failures, n.down())
 	case !n.ready:
 		failures = append(failures, n.up())
-	case len(n.resolver.sockets) == 0 && n.openResolver() == nil:
-		n.options.Changed()
+	case len(n.resolver.sockets) == 0:
+		failures = append(failures, n.repairResolver())
 	}
 
 	return errors.Join(failures...)

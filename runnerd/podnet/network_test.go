@@ -399,11 +399,11 @@ func TestContainersReachNothingOfTheHost(t *testing.T) {
 		s.refused(a.Namespace, "tcp", at(hostOf(own), 22))
 		s.refused(a.Namespace, "tcp", at(bridge, 22))
 		s.refused(s.outside, "tcp", at(bridge, 22))
-		s.refused(s.outside, "tcp", at(bridge, resolverPort))
+		s.refused(s.outside, "tcp", at(bridge, dnsPort))
 
 		// The DNS sockets accept connections, although no server runs in this test.
 		s.must(inNamespace(a.Namespace, func() error {
-			conn, err := net.DialTimeout("tcp", at(bridge, resolverPort).String(), time.Second)
+			conn, err := net.DialTimeout("tcp", at(bridge, dnsPort).String(), time.Second)
 			if err == nil {
 				conn.Close()
 			}

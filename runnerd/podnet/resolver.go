@@ -1,6 +1,7 @@
 package podnet
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -13,11 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/hostnet/nft"
-	"colloid.net/internal/hostnet/resolvconf"
 	"colloid.net/internal/hostnet/sysctl"
+	"colloid.net/ipc/clusternet"
 )
 
-// resolver holds the DNS sockets. runnerd binds them for meshd, which cannot bind privileged ports.
+// resolver holds the DNS sockets. runnerd binds them to the bridge, and meshd serves them.
 type resolver struct {
 	sockets    []socket
 	ranges     []netip.Prefix
@@ -30,13 +31,16 @@ type socket struct {
 }
 
 const (
-	resolverPort    = 53
+	dnsPort         = 53
 	resolverBacklog = 1024
 	resolverBuffer  = 4 << 20 // for about 10,000 queries
 )
 
+// ErrResolverPortTaken means that another program listens on the resolver's port.
+var ErrResolverPortTaken = fmt.Errorf("containers cannot resolve names, because another program uses port %d", clusternet.ResolverPort)
+
 // Resolver returns the container ranges to serve DNS for, and a generation that changes with the sockets. The ranges
-// are empty if there is no network or port 53 is taken.
+// are empty if there is no network or the sockets cannot be bound.
 func (n *Network) Resolver() (ranges []netip.Prefix, generation uint64) {
 	n.resolverMutex.Lock()
 	defer n.resolverMutex.Unlock()
@@ -61,7 +65,7 @@ func (n *Network) ResolverSocket(ipv6, stream bool) (*os.File, error) {
 	return nil, errors.New("the DNS socket is not available")
 }
 
-// openResolver binds the sockets. Without them containers ask the host's resolvers themselves.
+// openResolver binds the sockets. The rules lead no query to them until the next applyRules.
 func (n *Network) openResolver() error {
 	n.setResolver(resolver{})
 	bridge, err := netlink.LinkByName(n.pool.bridge)
@@ -123,9 +127,9 @@ func bindResolver(bridge string, address netip.Addr, stream bool) (*os.File, err
 	}
 	if address.Is6() {
 		steps = append(steps, unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1))
-		steps = append(steps, unix.Bind(fd, &unix.SockaddrInet6{Port: resolverPort, Addr: address.As16()}))
+		steps = append(steps, unix.Bind(fd, &unix.SockaddrInet6{Port: clusternet.ResolverPort, Addr: address.As16()}))
 	} else {
-		steps = append(steps, unix.Bind(fd, &unix.SockaddrInet4{Port: resolverPort, Addr: address.As4()}))
+		steps = append(steps, unix.Bind(fd, &unix.SockaddrInet4{Port: clusternet.ResolverPort, Addr: address.As4()}))
 	}
 
 	if stream {
@@ -134,28 +138,67 @@ func bindResolver(bridge string, address netip.Addr, stream bool) (*os.File, err
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, resolverBuffer) // refused in a user namespace
 	}
 
-	if err := errors.Join(steps...); err != nil {
+	if err := cmp.Or(steps...); err != nil {
 		unix.Close(fd)
-		return nil, fmt.Errorf("bind %s on %s: %w", netip.AddrPortFrom(address, resolverPort), bridge, err)
+		if errors.Is(err, unix.EADDRINUSE) {
+			return nil, ErrResolverPortTaken
+		}
+		return nil, fmt.Errorf("containers cannot resolve names: bind port %d on %s: %w", clusternet.ResolverPort, bridge, err)
 	}
 
 	return os.NewFile(uintptr(fd), "resolver"), nil
 }
 
-// resolvers returns the name servers for a container's /etc/resolv.conf.
-func (n *Network) resolvers() []netip.Addr {
-	if ranges, _ := n.Resolver(); len(ranges) > 0 {
-		var list []netip.Addr
-		for _, prefix := range ranges {
-			list = append(list, addressOf(prefix, 1))
-		}
-		return list
+// resolvers returns the name servers for a container's /etc/resolv.conf. A container reads that file once, so it has the
+// same servers while the sockets are missing.
+func (n *Network) resolvers() (list []netip.Addr) {
+	for _, prefix := range n.prefixes() {
+		list = append(list, addressOf(prefix, 1))
+	}
+	return list
+}
+
+// repairResolver opens the sockets that up could not bind.
+func (n *Network) repairResolver() error {
+	if err := n.openResolver(); err != nil {
+		return err
 	}
 
-	// Without the sockets, a container asks those of the host's name servers that it can reach.
-	return slices.DeleteFunc(resolvconf.Load(resolvconf.Path).Servers, func(a netip.Addr) bool {
-		return a.IsLoopback() || a.Zone() != ""
-	})
+	n.options.Changed()
+	return n.applyRules()
+}
+
+// leadToResolver delivers the queries for port 53 of a gateway to the resolver's sockets. The port is rewritten after all
+// firewalls, and in a reply before them, so they see only port 53. That needs no rule in a container's namespace, and
+// therefore also serves the containers that were started by an earlier runnerd.
+func (r *rules) leadToResolver(early, replies *nftables.Chain) {
+	const source, destination = 0, 2 // offsets of the ports
+	deliver := r.Chain(r.inet, "to_resolver", nftables.ChainTypeFilter, nftables.ChainHookInput, afterFirewalls+2)
+
+	// Each query has another source port, and would occupy a conntrack entry for 30 s. An untracked query also escapes the
+	// translation of a published port 53, whether that is Colloid's or Docker's.
+	untrack := nft.Expr{&expr.Notrack{}}
+	for _, subnet := range r.subnets() {
+		gateway := addressOf(subnet, 1)
+		fromGateway := slices.Concat(nft.Source(gateway.Is6()), nft.Equal(gateway.AsSlice()...))
+
+		for _, protocol := range []struct {
+			match    nft.Expr
+			checksum uint32 // its offset
+		}{{nft.UDP, 6}, {nft.TCP, 16}} {
+			setPort := func(offset uint32, port uint16) nft.Expr {
+				return slices.Concat(nft.Value(nft.Port(port)...), nft.Store(nft.Transport, offset, 2, protocol.checksum))
+			}
+
+			isQuery := slices.Concat(r.from, nft.ToAddr(gateway), protocol.match, nft.ToPort(dnsPort))
+			isReply := slices.Concat(r.to, fromGateway, protocol.match,
+				nft.Load(nft.Transport, 1, source, 2), nft.Equal(nft.Port(clusternet.ResolverPort)...))
+
+			r.Rule(early, isQuery, untrack)
+			r.Rule(deliver, isQuery, setPort(destination, clusternet.ResolverPort))
+			r.Rule(replies, isReply, setPort(source, dnsPort), untrack)
+		}
+	}
 }
 
 // dockerResolver is the address of Docker's name server in a container. Configurations of nginx and HAProxy name it.
@@ -169,7 +212,7 @@ func redirectDockerResolver(gateway netip.Addr) error {
 
 	output := b.Chain(table, "output", nftables.ChainTypeNAT, nftables.ChainHookOutput, *nftables.ChainPriorityNATDest)
 	for _, protocol := range []nft.Expr{nft.UDP, nft.TCP} {
-		b.Rule(output, nft.ToAddr(dockerResolver), protocol, nft.ToPort(resolverPort), nft.Value(gateway.AsSlice()...), nft.DNAT(false, 0))
+		b.Rule(output, nft.ToAddr(dockerResolver), protocol, nft.ToPort(dnsPort), nft.Value(gateway.AsSlice()...), nft.DNAT(false, 0))
 	}
 
 	leaving := b.Chain(table, "leaving", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource)

@@ -73,6 +73,7 @@ type rules struct {
 	Access
 	sockets      map[string]*sockets
 	hasIPv6      bool
+	hasResolver  bool
 	clusterPorts []workload.Port // those of the publication that this host holds
 	inet         *nftables.Table
 	from, to     nft.Expr // match packets from and to the bridge
@@ -83,6 +84,7 @@ func (n *Network) applyRules() error {
 	bridge := n.pool.bridge
 	r := &rules{Batch: nft.NewBatch(), pool: n.pool, Access: n.access, from: nft.Input(bridge), to: nft.Output(bridge)}
 	r.sockets, r.hasIPv6 = n.sockets, n.ipv6
+	r.hasResolver = len(n.resolver.sockets) > 0
 	r.clusterPorts = slices.AppendSeq(n.heldClusterPorts(), maps.Keys(n.pool.publication.EdgeHolds))
 	r.inet = r.Table(nftables.TableFamilyINet, tableName(bridge))
 	r.sources(markOf(n.options.Directory))
@@ -167,10 +169,6 @@ func (r *rules) translation() {
 	r.Rule(outwards, r.to, nft.IPv4, nft.HasPriority(clusternet.OutsiderPriority), nft.SNAT(clusternet.Outsider4))
 
 	for _, subnet := range r.subnets() {
-		for _, c := range []*nftables.Chain{cluster, host} {
-			// DNS works even if port 53 is published.
-			r.Rule(c, nft.ToAddr(addressOf(subnet, 1)), nft.ToPort(resolverPort), nft.Accept)
-		}
 		r.Rule(outwards, nft.Not(r.to), nft.Not(nft.Output(clusternet.Device)), nft.From(subnet), masquerade)
 		// Masquerade hairpin connections, or the container would reply to itself and bypass the host's NAT.
 		r.Rule(outwards, r.to, nft.From(subnet), nft.Translated, masquerade)
@@ -281,8 +279,8 @@ func (r *rules) forwarding() {
 	r.Rule(c, r.from, nft.UDP, nft.ToPort(r.MeshPort), nft.Drop)
 	r.confineToOtherHosts(c)
 	if !r.Metadata {
-		r.Rule(c, r.from, nft.UDP, nft.ToPort(resolverPort), nft.Accept) // some clouds serve DNS at the same address
-		r.Rule(c, r.from, nft.TCP, nft.ToPort(resolverPort), nft.Accept)
+		r.Rule(c, r.from, nft.UDP, nft.ToPort(dnsPort), nft.Accept) // some clouds serve DNS at the same address
+		r.Rule(c, r.from, nft.TCP, nft.ToPort(dnsPort), nft.Accept)
 		for _, prefix := range metadata {
 			r.Rule(c, r.from, nft.To(prefix), nft.Reset)
 			r.Rule(c, r.from, nft.To(prefix), nft.Reject)
@@ -345,17 +343,18 @@ func (r *rules) hostAccess() {
 	r.Rule(input, nft.Not(r.from), nft.Accept)
 	r.Rule(input, nft.Established, nft.Accept)
 
+	// Without the sockets, a query would reach another program of the host.
+	onQuery := nft.Accept
+	if !r.hasResolver {
+		onQuery = nft.Reject
+	}
+	r.leadToResolver(early, replies)
+
 	for _, subnet := range r.subnets() {
 		toGateway := nft.ToAddr(addressOf(subnet, 1))
 		r.Rule(early, nft.Not(r.from), nft.Not(nft.Input("lo")), nft.Not(fromTunnel), toGateway, nft.Drop)
-
-		// Each query has another source port, and would occupy a conntrack entry for 30 s.
-		untrack := nft.Expr{&expr.Notrack{}}
-		r.Rule(early, r.from, toGateway, nft.UDP, nft.ToPort(resolverPort), untrack)
-		r.Rule(replies, r.to, nft.Source(subnet.Addr().Is6()), nft.Equal(addressOf(subnet, 1).AsSlice()...), nft.UDP,
-			nft.Load(nft.Transport, 1, 0, 2), nft.Equal(nft.Port(resolverPort)...), untrack)
-		r.Rule(input, toGateway, nft.UDP, nft.ToPort(resolverPort), nft.Accept)
-		r.Rule(input, toGateway, nft.TCP, nft.ToPort(resolverPort), nft.Accept)
+		r.Rule(input, toGateway, nft.UDP, nft.ToPort(dnsPort), onQuery)
+		r.Rule(input, toGateway, nft.TCP, nft.ToPort(dnsPort), onQuery)
 	}
 
 	var open []nftables.SetElement

@@ -103,7 +103,7 @@ func (c *Cluster) answerRunnerd(host string, q operator.Request, file *os.File, 
 	defer c.mutex.Unlock()
 
 	switch q.Operation {
-	case operator.OperationCheck:
+	case operator.OperationCheck, operator.OperationProbe:
 		return nil
 	case operator.OperationMissing:
 		each(operator.Reply{Missing: q.Blobs})

@@ -1,10 +1,12 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +17,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
 	"colloid.net/test/cluster"
 )
 
@@ -208,4 +211,68 @@ func TestContainersResolveAsTheHostDoes(t *testing.T) {
 	n.cannotReach(b.do, b.gateway)
 	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+"allow_host_port 7\nallow_host_port 7/udp\n"))
 	n.reaches(b.do, b.gateway)
+}
+
+// The host has a route to 10.0.0.0/8, which leads to its name server among the service addresses. Another name server has
+// port 53 on all of the host's addresses.
+func TestContainersResolveOnARentedHost(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	const nameServer = "10.127.0.53"
+	file := t.TempDir() + "/resolv.conf"
+	if err := os.WriteFile(file, []byte("nameserver "+nameServer+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+
+	n := startNetworked(t, cluster.Options{Cells: 1, ResolvConf: file}, func(int) error {
+		return errors.Join(exec.Command("ip", "route", "add", "10.0.0.0/8", "dev", "mesh0").Run(), serveEchoAt(t, ":53"))
+	})
+	cell := n.Cells[0]
+	n.shell(n.Outside, "ip address add "+nameServer+" dev lo")
+	n.answerNamed(n.Outside, nameServer, "wiki.corp.test.", [4]byte{192, 0, 2, 1})
+
+	probe := func() error {
+		socket := filepath.Join(filepath.Dir(cell.Socket()), operator.SocketName)
+		return operator.Do(t.Context(), socket, operator.Request{Operation: operator.OperationProbe}, nil, nil)
+	}
+	n.check(probe())
+
+	n.deploy(n.idle("spread db", 0), n.idle("spread web", 0))
+	web := n.enter("spread.web", 0)
+	n.enter("spread.db", 0)
+	db := n.service(cell, "db", 1)[0]
+	for name, want := range map[string]string{"db": db, "wiki.corp.test": "192.0.2.1"} {
+		if got := n.getaddrinfo(web, name); got != want {
+			t.Errorf("%s resolves to %q, want %q", name, got, want)
+		}
+	}
+	n.reaches(web.do, db)
+	n.reaches(cell.Do, db)
+
+	n.shell(cell.Do, "ip route add 10.127.0.0/16 dev mesh0")
+	n.await(cell, "an alarm about the route", func(s *api.Status) bool { return s.HasAlarm(api.AlarmNetworkNoAddress) })
+}
+
+func TestMoveTestsTheNetworkBeforeDockerStops(t *testing.T) {
+	testenv.Full(t)
+	needDockerHost(t)
+	t.Parallel()
+	h := startDockerBoxes(t)
+	h.asRoot("ip route add 10.0.0.0/8 dev $(ip -o route get " + h.Address.Next().String() + " | sed 's/.* dev //; s/ .*//')")
+	h.initCluster()
+
+	// The second port is that of the containers' resolver.
+	h.writeFile("dns/compose.yaml", "services: {dns: {"+boxService+", ports: ['53:53', '53:53/udp']}, other: {"+boxService+", ports: ['12425:80']}}")
+	h.writeFile("shop/compose.yaml", "services: {web: {"+boxService+"}, db: {"+boxService+"}}")
+	h.asAdmin("cd dns; sudo docker compose up -d; cd ../shop; sudo docker compose up -d")
+
+	const state = "docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' shop-web-1"
+	before := h.asRoot(state)
+	h.expectAs("admin", 1, "cd shop; colloid up --from-docker=shop --yes", "another program uses port 12425")
+	h.same("Docker's container", h.asRoot(state), before)
+
+	h.asAdmin(`cd dns; sudo docker compose stop other
+		cd ../shop; colloid up --from-docker=shop --yes --wait
+		colloid exec -T web ping -c1 db
+		cd ../dns; sudo docker compose restart dns`)
 }

@@ -101,7 +101,7 @@ var mutants = []mutant{
 	{
 		name:  "neighbour-allow-admits-containers",
 		file:  "addons/edged/proxy/rules.go",
-		edits: []edit{{"containers.Admits(", "clusternet.Range{}.Admits("}},
+		edits: []edit{{"containers.Admits(", "clusternet.Containers{}.Admits("}},
 		suite: suite{"addons/edged/proxy", "TestAllowAdmitsContainersOnlyByTheirOwnRange"},
 	},
 	{

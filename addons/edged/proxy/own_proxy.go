@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"slices"
 	"syscall"
 	"time"
 
@@ -130,7 +129,7 @@ func (r *route) visitorOf(request *http.Request) visitor {
 	address := source.Addr().Unmap().WithZone("")
 
 	// A load balancer or a tunnel has a private address, but carries the traffic of the Internet.
-	mayRelay := arrival.IsProxy(address) || r.proxy.isContainer(address)
+	mayRelay := arrival.IsProxy(address) || r.proxy.Containers.Load().Contains(address)
 	if mayRelay && !clusternet.IsPublic(address) {
 		address = clusternet.Outsider4
 	}
@@ -145,11 +144,6 @@ func (r *route) visitorOf(request *http.Request) visitor {
 	}
 
 	return visitor{netip.AddrPortFrom(address, source.Port()), netip.AddrPortFrom(local, arrival.Local.Port())}
-}
-
-func (p *Proxy) isContainer(address netip.Addr) bool {
-	isOnHostNetwork := slices.ContainsFunc(*p.HostNetworks.Load(), func(n netip.Prefix) bool { return n.Contains(address) })
-	return p.Containers.Load().Contains(address) && !isOnHostNetwork
 }
 
 // dialFor opens a connection to an own proxy that belongs to one visitor.

@@ -104,7 +104,7 @@ func TestConnectionsWaitForTheOwnProxy(t *testing.T) {
 
 func TestContainerDoesNotLookLikeTheLAN(t *testing.T) {
 	r := &route{proxy: New()}
-	r.proxy.HostNetworks.Store(&[]netip.Prefix{netip.MustParsePrefix("10.100.0.0/24")})
+	r.proxy.Containers.Load().Neighbours = []netip.Prefix{netip.MustParsePrefix("10.100.0.0/24")}
 	for client, want := range map[string]string{"10.64.1.2:1": "198.19.255.1:1", "10.100.0.2:1": "10.100.0.2:1", "192.168.1.2:1": "192.168.1.2:1"} {
 		if got := r.visitorOf(&http.Request{RemoteAddr: client}).source.String(); got != want {
 			t.Errorf("%s appears as %s, want %s", client, got, want)

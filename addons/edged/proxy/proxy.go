@@ -11,7 +11,6 @@ import (
 	"math"
 	"net/http"
 	"net/http/httputil"
-	"net/netip"
 	"strconv"
 	"strings"
 	"sync"
@@ -37,9 +36,7 @@ type Proxy struct {
 	// HeldMax limits the requests that wait for an instance. 0 means no limit.
 	HeldMax atomic.Int64
 	// Containers is the range of the cluster network, which a route's allow list must name to admit it. It is never nil.
-	Containers atomic.Pointer[clusternet.Range]
-	// HostNetworks are the parts of that range that have no containers. It is never nil.
-	HostNetworks atomic.Pointer[[]netip.Prefix]
+	Containers atomic.Pointer[clusternet.Containers]
 	// Notices receives the limits that were hit.
 	Notices notice.Board
 
@@ -91,8 +88,7 @@ func New() *Proxy {
 		repeat: time.Second, probe: 10 * time.Second, slow: 30 * time.Second,
 		withdrawal: workload.WithdrawalWait, withdrawalUnsafe: workload.WithdrawalWaitUnsafe,
 	}
-	p.Containers.Store(&clusternet.Default)
-	p.HostNetworks.Store(new([]netip.Prefix))
+	p.Containers.Store(&clusternet.Containers{Range: clusternet.Default})
 	p.lobby = lobby{limit: &p.HeldMax, timing: &p.timing, notices: &p.Notices, queues: map[string]*queue{}}
 	p.table.Store(new(table))
 	p.sites.Store(new(sites))

@@ -85,7 +85,7 @@ const maintenancePage = `<!doctype html>
 `
 
 // refuse writes the response if the edge's own checks reject a request, and reports whether it did.
-func (r *rules) refuse(w http.ResponseWriter, request *http.Request, containers *clusternet.Range, senders []netip.Addr) bool {
+func (r *rules) refuse(w http.ResponseWriter, request *http.Request, containers *clusternet.Containers, senders []netip.Addr) bool {
 	// A tunnel is recognized by its connection. RemoteAddr is the address that the tunnel or another proxy has stated.
 	isAllowedSender := slices.Contains(senders, server.ArrivalOf(request.Context()).Sender)
 
@@ -129,7 +129,7 @@ func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath s
 	return true
 }
 
-func (r *rules) allows(remote string, containers *clusternet.Range) bool {
+func (r *rules) allows(remote string, containers *clusternet.Containers) bool {
 	if r.allowed == nil {
 		return true
 	}

@@ -175,7 +175,7 @@ func TestAllowAdmitsContainersOnlyByTheirOwnRange(t *testing.T) {
 		{"fd00::/8", "[fd63:6f6c:6c6f:1::2]:1"}:            false,
 		{"fd63:6f6c:6c6f::/48", "[fd63:6f6c:6c6f:1::2]:1"}: true,
 	} {
-		if got := parseRules(map[string]string{"allow": test[0]}).allows(test[1], &clusternet.Default); got != want {
+		if got := parseRules(map[string]string{"allow": test[0]}).allows(test[1], &clusternet.Containers{Range: clusternet.Default}); got != want {
 			t.Errorf("allow=%s admits %s: %v", test[0], test[1], got)
 		}
 	}

@@ -128,6 +128,9 @@ func (set *Set) prepare(ctx context.Context, s *client.Session, goal plan.Goal, 
 				"  On the machine where you ran init, run `"+cmdline.Format("colloid cluster policy add runnerd %s", p.policy)+"`.")
 		}
 	}
+	if err := set.checkNetwork(ctx, s); err != nil {
+		return err
+	}
 	if set.first().proposal.links {
 		if err := hostsetup.Link(ctx, set.app); err != nil {
 			return err

@@ -127,7 +127,7 @@ var runnerdCapabilities = []uintptr{
 	unix.CAP_MKNOD,        // images: whiteouts of overlays are device nodes 0/0
 	// Container networking.
 	unix.CAP_NET_ADMIN,        // bridge, addresses, nftables rules
-	unix.CAP_NET_BIND_SERVICE, // port 53 of the bridge, for meshd
+	unix.CAP_NET_BIND_SERVICE, // published ports below 1024
 }
 
 // PolicyPath returns the helper's policy file in a configuration directory.

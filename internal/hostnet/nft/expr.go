@@ -98,6 +98,15 @@ func Load(base expr.PayloadBase, register, offset, length uint32) Expr {
 	return Expr{&expr.Payload{DestRegister: register, Base: base, Offset: offset, Len: length}}
 }
 
+// Store writes the loaded value into a header and updates the checksum at offset checksum, unless that is 0.
+func Store(base expr.PayloadBase, offset, length, checksum uint32) Expr {
+	write := &expr.Payload{OperationType: expr.PayloadWrite, SourceRegister: 1, Base: base, Offset: offset, Len: length}
+	if checksum != 0 {
+		write.CsumType, write.CsumOffset = expr.CsumTypeInet, checksum
+	}
+	return Expr{write}
+}
+
 // Value loads a constant.
 func Value(data ...byte) Expr { return Expr{&expr.Immediate{Register: 1, Data: data}} }
 

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 
 	"colloid.net/internal/hostnet/resolvconf"
+	"colloid.net/ipc/clusternet"
 )
 
 // Bounds.
@@ -36,7 +37,7 @@ const (
 const Zone = "colloid."
 
 // EdgeName is the name at which a container in any network reaches the edge of its own host.
-const EdgeName = "edge.colloid.internal"
+const EdgeName = clusternet.EdgeName
 
 // Target is one ready instance.
 type Target struct {

@@ -46,6 +46,8 @@ type Network interface {
 	// Resolver and ResolverSocket provide the sockets on which meshd serves DNS.
 	Resolver() (ranges []netip.Prefix, generation uint64)
 	ResolverSocket(ipv6, stream bool) (*os.File, error)
+	// Probe resolves a name of the cluster as a container would.
+	Probe(ctx context.Context, settings policy.Network) error
 	// Allow lets containers reach the host ports of process and Wasm workloads.
 	Allow(podnet.Access) error
 	// Publish replaces the ports that belong to workloads, and Publication returns them.
