@@ -83,7 +83,7 @@ func (s *Supervisor) launchNow(i *instance) {
 	i.moved = false // it gets the current address
 	i.pathProblem, i.hasRootPath = "", false
 	job.Limits = cgroup.Limits{
-		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: i.spec.MemoryMiB, PIDs: i.spec.PidsMax,
+		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: memoryLimit(job), PIDs: i.spec.PidsMax,
 	}
 	epoch := i.epoch
 	ctx, cancel := context.WithCancel(context.Background())
@@ -95,6 +95,20 @@ func (s *Supervisor) launchNow(i *instance) {
 		defer close(over)
 		s.runLaunch(ctx, job, epoch, client)
 	})
+}
+
+// memoryLimit returns the limit of a job's cgroup in MiB, or 0. A container's files are in memory that the kernel cannot
+// reclaim, so they come on top of its own limit. Under Docker they would be on a disk.
+func memoryLimit(job *backend.Job) uint32 {
+	if job.Spec.MemoryMiB == 0 || job.Spec.Runtime != workload.RuntimeOCI {
+		return job.Spec.MemoryMiB
+	}
+
+	size := 0
+	for _, f := range job.Files {
+		size += len(f.Content)
+	}
+	return job.Spec.MemoryMiB + uint32(size>>20)
 }
 
 // runLaunch fetches a job's image, waits for its client and its volumes, and starts its process. client is nil unless the

@@ -2,9 +2,9 @@ package sandbox
 
 import (
 	"cmp"
-	"encoding/base64"
 	"errors"
 	"fmt"
+	"os"
 	"path"
 	"slices"
 	"strconv"
@@ -43,6 +43,7 @@ type Config struct {
 	NetworkNamespace string
 	Mounts           []Mount
 	Files            []File
+	Contents         *os.File // of the Files of a parsed Config; see PackContents
 	Devices          []Device
 	// Capabilities is the bounding set, by name without "CAP_". Nil means DefaultCapabilities.
 	Capabilities []string
@@ -103,9 +104,13 @@ type File struct {
 	// Owned makes the container's user own the file, instead of the container's root.
 	Owned bool
 	Owner string // with Owned, overrides the owner; same format as Config.User
+
+	size int // of the content of a parsed File, which is in Config.Contents
 }
 
-// Record encodes c for the pipe to the shim.
+func (f *File) contentSize() int { return max(len(f.Content), f.size) }
+
+// Record encodes c for the pipe to the shim, without the contents of its files.
 func (c *Config) Record() record.Record {
 	r := record.Record{}
 	r.Set("rootfs", c.Rootfs)
@@ -137,9 +142,7 @@ func (c *Config) Record() record.Record {
 	}
 
 	for _, f := range c.Files {
-		// Quoting binary content would triple its size and cost seconds of CPU time per start.
-		content := base64.StdEncoding.EncodeToString(f.Content)
-		for _, value := range []string{f.Path, strconv.FormatUint(uint64(f.Mode), 10), content,
+		for _, value := range []string{f.Path, strconv.FormatUint(uint64(f.Mode), 10), strconv.Itoa(f.contentSize()),
 			strconv.FormatBool(f.ReadOnly), strconv.FormatBool(f.Owned), f.Owner} {
 			r.Add("file", value)
 		}
@@ -210,11 +213,11 @@ func ParseRecord(r record.Record) (*Config, error) {
 
 	for ; len(files) > 0; files = files[6:] {
 		mode, _ := strconv.ParseUint(files[1], 10, 32)
-		content, err := base64.StdEncoding.DecodeString(files[2])
+		size, err := strconv.ParseUint(files[2], 10, 31)
 		if err != nil {
-			return nil, fmt.Errorf("decode file %.100q: %w", files[0], err)
+			return nil, fmt.Errorf("read the size of file %.100q: %w", files[0], err)
 		}
-		c.Files = append(c.Files, File{Path: files[0], Mode: uint32(mode), Content: content,
+		c.Files = append(c.Files, File{Path: files[0], Mode: uint32(mode), size: int(size),
 			ReadOnly: files[3] == "true", Owned: files[4] == "true", Owner: files[5]})
 	}
 
@@ -265,7 +268,7 @@ func (c *Config) Validate() error {
 		if err := checkTarget(f.Path); err != nil {
 			return err
 		}
-		total += len(f.Content)
+		total += f.contentSize()
 	}
 
 	if total > FileSizeMax {

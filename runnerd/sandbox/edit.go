@@ -2,7 +2,6 @@ package sandbox
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"slices"
@@ -54,23 +53,6 @@ func Edit(directory string, files []File) error {
 	return readAnswer(conn)
 }
 
-// inMemory returns a file with some parts that is on no disk.
-func inMemory(parts ...[]byte) (*os.File, error) {
-	fd, err := unix.MemfdCreate("colloid-edit", unix.MFD_CLOEXEC)
-	if err != nil {
-		return nil, fmt.Errorf("create a file in memory: %w", err)
-	}
-
-	file := os.NewFile(uintptr(fd), "edit")
-	for _, part := range parts {
-		if _, err := file.Write(part); err != nil {
-			file.Close()
-			return nil, err
-		}
-	}
-	return file, nil
-}
-
 // edit serves the request of Edit, and closes its descriptors.
 func (p *monitor) edit(list, contents *os.File) error {
 	defer list.Close()
@@ -80,19 +62,14 @@ func (p *monitor) edit(list, contents *os.File) error {
 	if err != nil {
 		return err
 	}
-	info, err := contents.Stat()
+
+	mapped, unmap, err := mapContents(contents)
 	if err != nil {
 		return err
 	}
+	defer unmap()
 
-	// A mapping costs the container none of its memory. It cannot be empty.
-	mapped, err := unix.Mmap(int(contents.Fd()), 0, int(info.Size())+1, unix.PROT_READ, unix.MAP_PRIVATE)
-	if err != nil {
-		return fmt.Errorf("map the files: %w", err)
-	}
-	defer func() { _ = unix.Munmap(mapped) }()
-
-	files, err := parseEdit(fields["file"], mapped[:info.Size()])
+	files, err := parseEdit(fields["file"], mapped)
 	if err != nil {
 		return err
 	}

@@ -24,11 +24,12 @@ var (
 // entry holds the state of Enter.
 type entry struct {
 	view
-	config  *Config
-	nodes   []*os.File // the devices, inherited
-	mounts  []*os.File // in the order of Config.Mounts
-	granted *os.File   // the nodes of Config.Devices, or nil
-	null    *os.File
+	config   *Config
+	nodes    []*os.File // the devices, inherited
+	mounts   []*os.File // in the order of Config.Mounts
+	granted  *os.File   // the nodes of Config.Devices, or nil
+	contents *os.File   // of Config.Files, or nil
+	null     *os.File
 }
 
 // Enter builds the container's root file system and pivots into it. It runs as PID 1 of the new namespaces, before any
@@ -112,6 +113,9 @@ func (e *entry) inherit() {
 
 	if len(e.config.Devices) > 0 {
 		e.granted = take("devices")
+	}
+	if len(e.config.Files) > 0 {
+		e.contents = take("contents")
 	}
 }
 
@@ -327,6 +331,17 @@ func (e *entry) attachPending(p pendingMount) error {
 func (e *entry) storeFiles() (mounts []pendingMount, err error) {
 	if len(e.config.Files) == 0 {
 		return nil, nil
+	}
+
+	defer e.contents.Close()
+	contents, unmap, err := mapContents(e.contents)
+	if err != nil {
+		return nil, err
+	}
+	defer unmap()
+
+	if err := e.config.unpackContents(contents); err != nil {
+		return nil, err
 	}
 
 	memory, err := e.openStore()

@@ -34,7 +34,7 @@ const (
 	descriptorStatus  = 7 // the init writes its child's wait status here
 	descriptorControl = 8 // the listening socket for Exec
 	descriptorStore   = 8 // in its place, the child of a monitor gets the file system for its files
-	descriptorFirst   = 9 // the devices, the root, the mounts, the granted devices
+	descriptorFirst   = 9 // the devices, the root, the mounts, the granted devices, the contents of the files
 )
 
 // OpenHost opens the host devices and mounts that the sandbox will contain. It needs CAP_SYS_ADMIN.
@@ -68,6 +68,9 @@ func OpenHost(c *Config, directory string, idle Idler) (host *Host, status *os.F
 		return nil, nil, err
 	}
 
+	if len(c.Files) > 0 {
+		h.files = append(h.files, c.Contents)
+	}
 	return h, status, nil
 }
 
@@ -330,6 +333,9 @@ func inheritHost(c *Config, store *os.File) *Host {
 	files = append(files, e.mounts...)
 	if e.granted != nil {
 		files = append(files, e.granted)
+	}
+	if e.contents != nil {
+		files = append(files, e.contents)
 	}
 
 	return &Host{config: c, files: files, store: store, nested: true}

@@ -53,7 +53,9 @@ type Config struct {
 
 // configVersion must change whenever an older shim could misread the configuration. Otherwise a partly upgraded host
 // might run an image unsandboxed.
-const configVersion = "6"
+const configVersion = "7"
+
+func (c *Config) hasFiles() bool { return c.Sandbox != nil && len(c.Sandbox.Files) > 0 }
 
 func (c *Config) record() record.Record {
 	r := record.Record{}

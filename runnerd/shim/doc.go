@@ -45,10 +45,11 @@ const (
 
 // Descriptors that a shim and a stage inherit.
 const (
-	descriptorConfig = 3 // pipe with the record
-	descriptorBinary = 4 // the file to execute
-	descriptorReady  = 5 // shim: reply to runnerd; stage: start signal
-	descriptorError  = 6 // stage: reports why it cannot execute
+	descriptorConfig   = 3 // pipe with the record
+	descriptorBinary   = 4 // the file to execute
+	descriptorReady    = 5 // shim: reply to runnerd; stage: start signal
+	descriptorError    = 6 // stage: reports why it cannot execute
+	descriptorContents = 6 // shim: see sandbox.Config.Contents
 )
 
 // UnknownCode is the exit code of a workload whose status was lost.

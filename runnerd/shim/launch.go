@@ -64,6 +64,16 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 		}
 	}()
 
+	contents := ^uintptr(0) // stays closed
+	if c.hasFiles() {
+		packed, err := c.Sandbox.PackContents()
+		if err != nil {
+			return launched, nil, err
+		}
+		defer packed.Close()
+		contents = packed.Fd()
+	}
+
 	configRead, configWrite, err := os.Pipe()
 	if err != nil {
 		return launched, nil, err
@@ -93,7 +103,7 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 		return launched, nil, err
 	}
 
-	files := []uintptr{null.Fd(), null.Fd(), null.Fd(), configRead.Fd(), binary.Fd(), readyWrite.Fd()}
+	files := []uintptr{null.Fd(), null.Fd(), null.Fd(), configRead.Fd(), binary.Fd(), readyWrite.Fd(), contents}
 	for i, extra := range slices.Concat(c.Extra, c.Standard) {
 		files = placeExtra(files, i, extra.Fd())
 	}

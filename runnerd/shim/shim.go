@@ -313,6 +313,9 @@ func (s *shim) startStage() (*stageProcess, error) {
 	}
 
 	var host *sandbox.Host
+	if s.config.hasFiles() {
+		s.config.Sandbox.Contents = os.NewFile(descriptorContents, "contents")
+	}
 	if s.config.Sandbox != nil {
 		host, s.status, err = sandbox.OpenHost(s.config.Sandbox, s.config.Directory, idleStage)
 		if err != nil {
