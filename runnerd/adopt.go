@@ -13,7 +13,17 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// adoptAll adopts the instances of the previous runnerd.
+// savedInstance is what the previous runnerd has recorded of an instance.
+type savedInstance struct {
+	id         InstanceID
+	directory  string
+	instance   *instance // may be partial or nil if err is set
+	isThisBoot bool
+	err        error
+}
+
+// adoptAll adopts the instances of the previous runnerd, and removes the networks of all others. It waits for no clean-up,
+// because after a power cut each instance has one, and a launch waits only for its own.
 func (s *Supervisor) adoptAll() error {
 	root := filepath.Join(s.options.Directory, instancesDirName)
 	entries, err := os.ReadDir(root)
@@ -28,6 +38,8 @@ func (s *Supervisor) adoptAll() error {
 		}
 	}
 
+	var all []savedInstance
+	var ofThisBoot []string
 	for _, entry := range entries {
 		directory := filepath.Join(root, entry.Name())
 		id, ok := backend.ParseInstanceID(entry.Name())
@@ -35,24 +47,35 @@ func (s *Supervisor) adoptAll() error {
 			slog.Warn("ignoring an unexpected file", "path", directory)
 			continue
 		}
-		s.adopt(id, directory)
+
+		saved := savedInstance{id: id, directory: directory}
+		saved.instance, saved.isThisBoot, saved.err = loadInstance(directory, id)
+		all = append(all, saved)
+		if saved.isThisBoot {
+			ofThisBoot = append(ofThisBoot, entry.Name())
+		}
 	}
 
+	s.retainNetworks(ofThisBoot)
+	for _, saved := range all {
+		s.adopt(saved)
+	}
 	return nil
 }
 
 // adopt resumes the supervision of one instance from its saved phase. It discards one from before a reboot, or whose
 // record is corrupt.
-func (s *Supervisor) adopt(id InstanceID, directory string) {
+func (s *Supervisor) adopt(saved savedInstance) {
+	id, directory, i := saved.id, saved.directory, saved.instance
 	shim.EndInside(directory)
-	i, isThisBoot, err := loadInstance(directory, id)
-	if err != nil || !isThisBoot {
-		// Only the reboot has stopped it, so it may start again; see admittedDirName.
-		if err == nil && i.phase != phaseStopping {
-			err = rememberAdmitted(s.options.Directory, id, i.key)
-		}
-		if err != nil {
-			slog.Error("cannot adopt instance; removing it", "instance", id, "error", err)
+	if saved.err != nil {
+		slog.Error("cannot adopt instance; removing it", "instance", id, "error", saved.err)
+		s.discard(id, directory, i)
+		return
+	}
+	if !saved.isThisBoot {
+		if i.phase != phaseStopping { // only the reboot has stopped it, so it may start again
+			s.admitAgain(i)
 		}
 		s.discard(id, directory, i)
 		return
@@ -124,11 +147,11 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 
 	if r.Process.Alive() { // the record is corrupt, but the workload still runs
 		gone.Reason = "stopped because its record on this host was corrupt"
+		s.tellOrphan(fmt.Sprintf("%s (process %d) had a corrupt record, and has been stopped", id, r.Process.PID))
 		r.Kill()
 	}
 
-	_, done := s.dispose(id, gone.Key, spec, r)
-	s.awaitCleanup(done)
+	s.dispose(id, gone.Key, spec, r)
 	s.announceGone(gone)
 }
 

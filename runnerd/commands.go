@@ -220,7 +220,7 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	}
 
 	// An unusable policy file admits nothing new, but must not keep the host's services down after a reboot.
-	if err := s.policyFile.Err(); err != nil && !admittedBeforeReboot(s.options.Directory, i) {
+	if err := s.policyFile.Err(); err != nil && !s.admittedBeforeReboot(i) {
 		return policy.Permit{}, err
 	}
 

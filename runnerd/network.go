@@ -22,7 +22,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
 )
@@ -67,20 +66,11 @@ func (s *Supervisor) networkChanged() {
 	}
 }
 
-// retainNetworks removes the networks of instances that no longer exist. It runs before any are adopted or started.
-func (s *Supervisor) retainNetworks() {
+// retainNetworks removes the networks of all but the named instances. It runs before any are adopted or started.
+func (s *Supervisor) retainNetworks(names []string) {
 	if s.options.Network == nil {
 		return
 	}
-
-	var names []string
-	entries, _ := os.ReadDir(filepath.Join(s.options.Directory, instancesDirName))
-	for _, entry := range entries {
-		if _, ok := backend.ParseInstanceID(entry.Name()); ok {
-			names = append(names, entry.Name())
-		}
-	}
-
 	if err := s.options.Network.Retain(names); err != nil {
 		slog.Error("cannot restore the container network", "error", err) // checkNetwork tries again, and raises the alarm
 	}

@@ -40,6 +40,7 @@ func (s *Supervisor) enforcePolicy(check func(*workload.Spec) (policy.Permit, er
 	// The list of instances that ran before a reboot lets them start while the policy file or the root key's pin file
 	// is unusable. Once both can be read, the list is dropped.
 	if s.verifier.err == nil {
+		clear(s.admitted)
 		admitted := filepath.Join(s.options.Directory, admittedDirName)
 		s.writer.Put(admitted, func() error { return os.RemoveAll(admitted) })
 	}
@@ -70,6 +71,13 @@ func (s *Supervisor) forgetDenials() {
 // policy file is unusable.
 const admittedDirName = "admitted"
 
+// admitAgain lets an instance that a reboot or a shutdown stops start again, even if the policy file is then unusable.
+func (s *Supervisor) admitAgain(i *instance) {
+	id, key := i.id, i.key
+	s.admitted[id] = key
+	s.writer.Put(filepath.Join(admittedDirName, id.String()), func() error { return rememberAdmitted(s.options.Directory, id, key) })
+}
+
 func rememberAdmitted(directory string, id InstanceID, key string) error {
 	directory = filepath.Join(directory, admittedDirName)
 	if err := os.MkdirAll(directory, 0o700); err != nil {
@@ -78,7 +86,11 @@ func rememberAdmitted(directory string, id InstanceID, key string) error {
 	return os.WriteFile(filepath.Join(directory, id.String()), []byte(key), 0o600)
 }
 
-func admittedBeforeReboot(directory string, i *instance) bool {
-	key, err := os.ReadFile(filepath.Join(directory, admittedDirName, i.id.String()))
+func (s *Supervisor) admittedBeforeReboot(i *instance) bool {
+	if key, isKnown := s.admitted[i.id]; isKnown {
+		return key == i.key
+	}
+
+	key, err := os.ReadFile(filepath.Join(s.options.Directory, admittedDirName, i.id.String()))
 	return err == nil && string(key) == i.key
 }

@@ -28,10 +28,7 @@ func (s *Supervisor) releaseHost() {
 						break
 					}
 
-					id, key := i.id, i.key
-					s.writer.Put(filepath.Join(admittedDirName, id.String()), func() error {
-						return rememberAdmitted(s.options.Directory, id, key)
-					})
+					s.admitAgain(i)
 					s.audit.Record(audit.Source{}, "stop "+i.id.String()+" "+quoteKey(i.key), "the service is stopping")
 					s.stop(i, graceOf(i), "the host is shutting down", "")
 				}

@@ -57,7 +57,8 @@ type Supervisor struct {
 	policyFile  *policyfile.File[*policy.Policy]
 	policy      *policy.Policy // the last valid one
 	instances   map[InstanceID]*instance
-	denials     []InstanceID // denied instances in the order they were denied
+	denials     []InstanceID          // denied instances in the order they were denied
+	admitted    map[InstanceID]string // the keys for admittedDirName, which are written in the background
 	gone        []*runnerpb.Instance
 	alarms      []api.Alarm // raised since runnerd started
 	trouble     []api.Alarm // about the background work
@@ -100,7 +101,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 		paths:   &hostpath.Finder{State: options.Directory, Settings: []string{options.PolicyFile, options.TrustPolicy, options.Credentials}},
 		options: options, calls: make(chan func(), 64), quit: make(chan struct{}),
 		stopped: make(chan struct{}), launch: make(chan struct{}, launchesAtOnce),
-		instances: map[InstanceID]*instance{}, diskFillers: diskFillers{},
+		instances: map[InstanceID]*instance{}, admitted: map[InstanceID]string{}, diskFillers: diskFillers{},
 	}
 
 	for _, name := range []string{"", instancesDirName, trashDirName} {
@@ -135,7 +136,6 @@ func Open(options Options) (_ *Supervisor, err error) {
 	s.reclaimOrphans()
 	module.Sweep(directory, options.Groups)
 	s.publisher.open(s)
-	s.retainNetworks()
 	if err := s.adoptAll(); err != nil {
 		s.closeResources()
 		return nil, err

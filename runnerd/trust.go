@@ -110,7 +110,7 @@ func (v *verifier) withAdmins(p *policy.Policy) *policy.Policy {
 func (v *verifier) admit(i *instance, m *runnerpb.Start) error {
 	if !v.pinned() {
 		// A pin file that cannot be read may require signatures, so nothing new is admitted.
-		if v.err != nil && !admittedBeforeReboot(v.s.options.Directory, i) {
+		if v.err != nil && !v.s.admittedBeforeReboot(i) {
 			return v.err
 		}
 		return nil

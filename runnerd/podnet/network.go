@@ -124,14 +124,21 @@ func (n *Network) Retain(names []string) error {
 		known[name] = true
 	}
 
-	var failures []error
-	for _, name := range n.pool.names() {
+	// After a reboot no lease is left, so all are dropped with one write. sweep removes whatever the kernel has of them.
+	var ports []workload.Port
+	before := len(n.pool.leases)
+	for name, l := range n.pool.leases {
 		if !known[name] {
-			failures = append(failures, n.release(name))
+			ports = append(ports, n.pool.ownPorts(l.ports)...)
+			delete(n.pool.leases, name)
+			n.closeSockets(name)
 		}
 	}
+	if len(n.pool.leases) < before {
+		n.pool.saveRemoval()
+	}
 
-	failures = append(failures, n.sweep())
+	failures := []error{n.sweep()}
 	n.syncPorts()
 	for name := range n.pool.leases {
 		n.resumeFallback(name)
@@ -141,7 +148,7 @@ func (n *Network) Retain(names []string) error {
 		failures = append(failures, n.up())
 	}
 
-	return errors.Join(failures...)
+	return errors.Join(append(failures, n.forgetFlows(ports))...)
 }
 
 // sweep removes pinned namespaces and ports that have no lease.
@@ -398,7 +405,7 @@ func (n *Network) release(name string) error {
 	var err error
 	if n.pool.isIdle() {
 		err = n.down()
-	} else if n.ready { // otherwise Retain calls up next
+	} else if n.ready { // otherwise up installs them
 		err = n.applyRules()
 	}
 

@@ -28,9 +28,10 @@ type Allocator struct {
 	saving  sync.Mutex     // held while waiting for the disk; taken before mutex
 	returns sync.WaitGroup // the saves that Return has begun
 
-	mutex sync.Mutex
-	next  int
-	taken map[string]int // range index by instance name
+	mutex     sync.Mutex
+	next      int
+	taken     map[string]int // range index by instance name
+	isSaveDue bool           // a save of Return has yet to read taken
 }
 
 // OpenAllocator loads an allocator's file, which need not exist. A corrupt file is an error, because a range could be
@@ -138,10 +139,20 @@ func (a *Allocator) Return(name string) {
 		return
 	}
 
+	// One save covers all returns that precede it. After a reboot there is one for each instance, and Take waits for the saves.
 	delete(a.taken, name)
+	if a.isSaveDue {
+		return
+	}
+
+	a.isSaveDue = true
 	a.returns.Go(func() {
 		a.saving.Lock()
 		defer a.saving.Unlock()
+
+		a.mutex.Lock()
+		a.isSaveDue = false
+		a.mutex.Unlock()
 		_ = a.save() // on failure, the next save includes the change
 	})
 }
