@@ -3,6 +3,7 @@ package runnerd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -28,19 +29,23 @@ const (
 // awaitHostPaths waits until the host has all paths that a job mounts, and sets job.HostMounts.
 func (s *Supervisor) awaitHostPaths(ctx context.Context, job *backend.Job, epoch int) error {
 	var reported string
-	report := func(problem string) {
-		if problem == reported {
+	report := func(problem error) {
+		text := ""
+		if problem != nil {
+			text = problem.Error()
+		}
+		if text == reported {
 			return
 		}
 
-		reported = problem
+		reported = text
 		s.report(job.ID, epoch, func(i *instance) {
-			i.reason, i.pathProblem = problem, problem
-			i.awaitsData = problem != ""
+			i.reason, i.pathProblem = text, problem
+			i.awaitsData = problem != nil
 			i.hasWaited, i.dirty = true, true
 		})
 	}
-	defer report("")
+	defer report(nil)
 
 	for {
 		mounts, err := s.findHostPaths(ctx, job)
@@ -49,7 +54,7 @@ func (s *Supervisor) awaitHostPaths(ctx context.Context, job *backend.Job, epoch
 			s.noteRootPaths(ctx, job, epoch)
 			return nil
 		}
-		report(err.Error())
+		report(err)
 
 		select {
 		case <-ctx.Done():
@@ -65,7 +70,8 @@ func (s *Supervisor) findHostPaths(ctx context.Context, job *backend.Job) (mount
 
 	for _, m := range job.Spec.HostMounts {
 		grant, _ := job.Permit.Containers.PathGrant(job.Spec.Project, m.Path, m.ReadOnly) // the permit implies one
-		found, failure := s.paths.Find(ctx, hostpath.Request{HostMount: m, Grant: grant, IsLost: m.IsOfEarlierHost(job.Cell)})
+		request := hostpath.Request{HostMount: m, Grant: grant, IsLost: m.IsOfEarlierHost(job.Cell), Key: job.Key, Spec: job.Spec}
+		found, failure := s.paths.Find(ctx, request)
 
 		// A later mount may create the directory that this one lacks.
 		err = cmp.Or(err, failure)
@@ -102,17 +108,21 @@ func (s *Supervisor) checkHostPaths(ctx context.Context, c *policy.Containers, s
 
 // pathAlarms returns an alarm for each workload that waits for a path.
 func (s *Supervisor) pathAlarms() (alarms []api.Alarm) {
-	problems := map[string]string{}
+	problems := map[string]error{}
 	for _, i := range s.instances {
-		if i.phase == phaseLaunching && i.pathProblem != "" {
+		if i.phase == phaseLaunching && i.pathProblem != nil {
 			problems[i.key] = i.pathProblem
 		}
 	}
 
 	for _, key := range slices.Sorted(maps.Keys(problems)) {
 		_, name, _ := strings.Cut(key, ".")
-		alarms = append(alarms, api.AlarmHostPathMissing.Critical(name+": cannot start: "+problems[key],
-			"Mount the disk or the share, or put the path back. The workload then starts by itself.").ForWorkload(key))
+		hint := "Mount the disk or the share, or put the path back. The workload then starts by itself."
+		if _, ok := errors.AsType[*hostpath.NotMounted](problems[key]); ok {
+			hint = "Mount the disk. The workload then starts by itself. " +
+				"If the path is no longer meant to be on that disk, run `colloid up -d --force-recreate SERVICE`."
+		}
+		alarms = append(alarms, api.AlarmHostPathMissing.Critical(name+": cannot start: "+problems[key].Error(), hint).ForWorkload(key))
 	}
 	return alarms
 }

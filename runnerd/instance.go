@@ -112,8 +112,8 @@ type instance struct {
 	hasWaited  bool // the current launch has reported a fetch or another wait
 	awaitsData bool // see backend.ErrAwaitsData
 
-	pathProblem string // why the current launch waits for a path of the host, or ""
-	hasRootPath bool   // see noteRootPaths
+	pathProblem error // why the current launch waits for a path of the host, or nil
+	hasRootPath bool  // see noteRootPaths
 
 	imageStartTime time.Duration // see oci.ImageStartTime
 }

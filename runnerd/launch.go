@@ -81,7 +81,7 @@ func (s *Supervisor) launchNow(i *instance) {
 	job.Config.Journal = journalFields(s.policy, i)
 	job.Slots = s.launch
 	i.moved = false // it gets the current address
-	i.pathProblem, i.hasRootPath = "", false
+	i.pathProblem, i.hasRootPath = nil, false
 	job.Limits = cgroup.Limits{
 		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: memoryLimit(job), PIDs: i.spec.PidsMax,
 	}

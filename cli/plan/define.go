@@ -87,7 +87,7 @@ func (st *Step) inherit(stored Stored) {
 	}
 	spec.Accept(old.Accepted...)
 	if st.Recreates {
-		spec.Recreation++
+		spec.Recreate()
 	}
 	st.undoEdits(old)
 

@@ -40,6 +40,21 @@ type State struct {
 // earlier edition may have had such a line all along, so the line is no reason to replace its container.
 const CurrentEdition = 1
 
+// Recreate replaces the containers of a service, as `colloid up --force-recreate` does. With paths of the host it increments both
+// counters, which tells runnerd that this is neither `down` nor `restart`.
+func (s *Spec) Recreate() {
+	s.Recreation++
+	if len(s.HostMounts) > 0 {
+		s.Generation++
+	}
+}
+
+// IsRecreatedSince reports whether Recreate has been called since the counters had the given values. The counters wrap around,
+// and go back with an automatic rollback.
+func (s *State) IsRecreatedSince(generation, recreation uint8) bool {
+	return int8(s.Generation-generation) > 0 && int8(s.Recreation-recreation) > 0
+}
+
 // Stop is what `colloid stop` records for `colloid start`. It does not concern the instances.
 type Stop struct {
 	// StoppedReplicas and StoppedEveryCell hold the earlier values of Replicas and EveryCell.

@@ -15,8 +15,9 @@ var (
 		"Fix the cause that the alarm names. The host keeps trying.")
 
 	AlarmHostPathMissing = defineAlarm("host-path-missing",
-		"A container cannot start, because a directory or file that it mounts from the host is missing.",
-		"Mount the disk or the share. To start without the data, create the directory for the user and group 65534.")
+		"A container cannot start, because a directory or file that it mounts from the host is missing, or its disk is not mounted.",
+		"Mount the disk or the share. To start without the data, create the directory for the user and group 65534, "+
+			"and run `colloid up -d --force-recreate SERVICE`.")
 
 	AlarmImageCopies = defineAlarm("image-copies",
 		"An image that you have pushed is stored on too few running hosts.",

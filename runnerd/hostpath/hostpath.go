@@ -40,6 +40,9 @@ type Request struct {
 	Grant policy.PathGrant
 	// IsLost is set if the path was in use before the host was reinstalled or replaced.
 	IsLost bool
+	// Key and Spec are those of the workload that is being launched. Check ignores them.
+	Key  string
+	Spec *workload.Spec
 }
 
 // Find returns the mount of a path, followed by those below it. It creates a missing directory on its first use.
@@ -109,7 +112,10 @@ func (f *Finder) find(r Request) ([]sandbox.Mount, error) {
 		return nil, err
 	}
 
-	_, err = stat(source)
+	_, err = stat(source) // first, because it may trigger an automounter
+	if err := f.checkDisk(r, source); err != nil {
+		return nil, err
+	}
 	if errors.Is(err, fs.ErrNotExist) && f.mayCreate(r) {
 		err = create(source, r.Grant)
 	}
