@@ -282,7 +282,8 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 
 	lost, _ := n.rules.Lost()
 	if lost {
-		slog.Warn("restoring deleted firewall rules of the cluster network")
+		n.notices.Post("another program deleted the firewall rules of the cluster network, and Colloid has restored them",
+			`If /etc/nftables.conf has "flush ruleset", change that file to flush only its own tables.`)
 		n.rules = nil
 	}
 

@@ -90,6 +90,9 @@ func (n *network) applyVIPs(refused map[netip.Addr]string) {
 		if err != nil && err.Error() != fmt.Sprint(n.vipFailure) {
 			slog.Error("cannot forward VIPs", "error", err)
 		}
+		if err := n.balancer.ForgetFailure(); err != nil {
+			n.notices.Post("connections to a VIP still lead to removed instances: "+err.Error(), "Load the kernel module nf_conntrack_netlink.")
+		}
 	}
 
 	n.refusedVIPs, n.vipFailure = refused, err

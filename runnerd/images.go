@@ -2,7 +2,6 @@ package runnerd
 
 import (
 	"fmt"
-	"log/slog"
 	"path/filepath"
 
 	"colloid.net/internal/safepath"
@@ -41,7 +40,8 @@ func (s *Supervisor) registryHosts() []image.Host {
 
 		text, err := readTrusted(s.options.Owners, path, certificatesMax)
 		if err != nil {
-			slog.Warn("cannot configure registry", "registry", hosts[i].Name, "error", err)
+			s.failures.Post(fmt.Sprintf("cannot read the certificates of the registry %s: %v", hosts[i].Name, err),
+				"Fix that file, or its path in runnerd.policy.")
 			text = []byte("none") // fail closed rather than use the system's certificates
 		}
 

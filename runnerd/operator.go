@@ -40,7 +40,27 @@ type operators struct {
 
 // ServeOperators serves the operator socket at path until Close. meshd may own the directory, because the CLI verifies
 // the server's credentials.
+//
+// A failure also raises an alarm, because the instances do not need the socket, and runnerd goes on without it.
 func (s *Supervisor) ServeOperators(path string) error {
+	err := s.serveOperators(path)
+	if err != nil {
+		s.raiseForOperators("images cannot be pulled or loaded through this host: " + err.Error())
+	}
+	return err
+}
+
+// raiseForOperators raises an alarm about the operator socket, which lasts until runnerd restarts.
+func (s *Supervisor) raiseForOperators(text string) {
+	slog.Error(text)
+	s.post(func() {
+		s.alarms = append(s.alarms, api.AlarmRunnerDegraded.Warning(text,
+			"Fix that cause on the host, and run `systemctl restart colloid-runnerd`.").ForItem("socket"))
+		s.relist()
+	})
+}
+
+func (s *Supervisor) serveOperators(path string) error {
 	o := &operators{supervisor: s, group: -1, slots: make(chan struct{}, operatorsMax)}
 	if group, err := user.LookupGroup(api.GroupWrite); err == nil {
 		if number, err := strconv.ParseUint(group.Gid, 10, 32); err == nil {
@@ -86,7 +106,7 @@ func (o *operators) protect(path string) error {
 	name := fmt.Sprintf("/proc/self/fd/%d", fd)
 	if o.group >= 0 {
 		if err := os.Chown(name, -1, int(o.group)); err != nil {
-			slog.Warn("cannot give the group access to the operator socket", "group", api.GroupWrite, "error", err)
+			o.supervisor.raiseForOperators(fmt.Sprintf("the group %s cannot manage this host's images: %v", api.GroupWrite, err))
 		}
 	}
 
@@ -100,7 +120,7 @@ func (o *operators) serve() {
 			return
 		}
 		if err != nil { // runnerd may be out of descriptors
-			slog.Error("cannot accept a connection on the operator socket", "error", err)
+			o.supervisor.failures.Post("runnerd cannot accept a connection: "+err.Error(), "Raise LimitNOFILE= with `systemctl edit colloid-runnerd`.")
 			time.Sleep(time.Second)
 			continue
 		}

@@ -134,7 +134,8 @@ func (s *Supervisor) restoreRecords(all []instanceFiles) (restored []InstanceID)
 			continue // a full disk prevented the first write, which the writer retries
 		}
 		if err := files.restore(); err != nil {
-			slog.Error("cannot restore the instance record", "instance", files.id, "error", err)
+			s.failures.Post("cannot restore the deleted record of an instance: "+err.Error(),
+				"Repair runnerd's state directory before runnerd restarts, because it would then stop that instance.")
 			continue
 		}
 

@@ -115,6 +115,10 @@ func (s *Supervisor) checkTrouble() {
 			"Fix that cause on the host. Colloid keeps trying to clean up.").ForItem("runnerd"))
 	}
 
+	for _, failure := range s.failures.List() {
+		alarms = append(alarms, api.AlarmRunnerDegraded.Warning(failure.Text, failure.Hint))
+	}
+
 	alarms = append(alarms, s.pathAlarms()...)
 	alarms = append(alarms, s.fileAlarms...)
 	alarms = append(alarms, s.diskFillers.alarms(time.Now())...)

@@ -11,6 +11,7 @@ import (
 	"colloid.net/internal/background"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/idle"
+	"colloid.net/internal/notice"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -41,6 +42,8 @@ type Supervisor struct {
 	// backends is immutable, so launch goroutines can read it without a lock.
 	backends   map[workload.Runtime]backend.Backend
 	containers *oci.Backend
+
+	failures notice.Board // those that no instance or other alarm reports
 
 	writer   *background.Writer
 	cleanups *background.Cleanups

@@ -158,7 +158,8 @@ func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r 
 
 		started, err := shim.Launch(config, nil)
 		if err != nil {
-			slog.Error("cannot replace shim", "instance", id, "error", err)
+			s.failures.Post("an instance has lost the shim that collects its output, and cannot get another: "+err.Error(),
+				"Free some memory or disk space on that host. Colloid keeps trying.")
 			backend.ReapShim(started.Shim)
 			select {
 			case <-ctx.Done():

@@ -8,7 +8,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"net/netip"
 	"reflect"
@@ -72,7 +71,8 @@ type Balancer struct {
 	Directory string // where the flow table is saved
 	Writer    *background.Writer
 
-	unforgotten dnat.Translations // removed backends whose connections are still to be deleted
+	forgetFailure error
+	unforgotten   dnat.Translations // removed backends whose connections are still to be deleted
 
 	plan    plan
 	applied bool
@@ -270,9 +270,11 @@ func (b *Balancer) noteRemoved(before, after plan) {
 
 // forget deletes the connections to removed backends. After a failure, the next Apply tries again.
 func (b *Balancer) forget() {
-	if err := dnat.Forget(b.unforgotten); err != nil {
-		slog.Warn("cannot delete the connections of removed backends", "error", err)
-		return
+	b.forgetFailure = dnat.Forget(b.unforgotten)
+	if b.forgetFailure == nil {
+		b.unforgotten = nil
 	}
-	b.unforgotten = nil
 }
+
+// ForgetFailure returns why connections still lead to removed backends, or nil.
+func (b *Balancer) ForgetFailure() error { return b.forgetFailure }

@@ -2,6 +2,7 @@ package firewall
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -61,13 +62,18 @@ func (m *Monitor) Check(c tunnel.Config) (alarm *bpfpb.Alarm) {
 
 	if !intact {
 		*m = Monitor{subnet: c.Range.Prefix6(subnet)}
-		m.install(subnet)
+		if err := m.install(subnet); err != nil { // the next check tries again
+			return &bpfpb.Alarm{
+				Code: string(api.AlarmNetworkDegraded), Text: fmt.Sprintf("cannot tell whether a firewall drops container traffic: %.300v", err),
+				Hint: "Check that the kernel has nftables' counters.",
+			}
+		}
 	}
 
 	return alarm
 }
 
-func (m *Monitor) install(subnet netip.Prefix) {
+func (m *Monitor) install(subnet netip.Prefix) error {
 	b := nft.NewBatch()
 	table := b.Table(nftables.TableFamilyINet, monitorTable)
 	watch := func(name string, hook *nftables.ChainHook, matches ...nft.Expr) {
@@ -89,7 +95,8 @@ func (m *Monitor) install(subnet netip.Prefix) {
 
 	// A container whose DNS queries are dropped never gets as far as connecting.
 	watch("dns", nftables.ChainHookInput, slices.Concat(nft.ToAddr(subnet.Addr().Next()), nft.UDP, nft.ToPort(53)))
-	_, _ = b.Commit(nil) // the next check tries again
+	_, err := b.Commit(nil)
+	return err
 }
 
 // check updates the alarm. It returns false if the counters are gone.

@@ -70,9 +70,7 @@ func run(ctx context.Context, p *helper.Process, options runnerd.Options, operat
 	defer supervisor.Close()
 
 	if operators != "" {
-		if err := supervisor.ServeOperators(operators); err != nil {
-			slog.Error("colloid images is unavailable", "error", err)
-		}
+		_ = supervisor.ServeOperators(operators) // it raises an alarm
 	}
 
 	return supervisor.Serve(ctx)

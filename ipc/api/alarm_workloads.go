@@ -43,6 +43,10 @@ var (
 		"A restore was interrupted, so its project stays stopped.",
 		"Finish the restore with `colloid restore PROJECT --finish`, or undo it with `--abort`.")
 
+	AlarmRunnerDegraded = defineAlarm("runner-degraded",
+		"The daemon runnerd has failed at a task on a host, such as serving `colloid images` or collecting a container's output.",
+		"Follow the remedy in the alarm, which depends on the cause.")
+
 	AlarmShareUnavailable = defineAlarm("share-unavailable",
 		"A network share is not mounted on a host, or does not answer. Workloads that use the share cannot run on that host.",
 		"Mount the share, or remove the `share` line from that host's policy.")
