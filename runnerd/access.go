@@ -115,3 +115,5 @@ func because(reason string) string {
 	}
 	return " (" + reason + ")"
 }
+
+func (h accessHost) AuditsArguments() bool { return h.s.policy.AuditsArguments }

@@ -44,6 +44,8 @@ type Host interface {
 	// PermitExec checks a running or waiting instance against the current host policy. It returns the job in which a command would run, and
 	// the policy that says who may sign a grant.
 	PermitExec(backend.InstanceID) (*backend.Job, *policy.Policy, error)
+	// AuditsArguments reports whether host policy wants the arguments of commands in the audit log.
+	AuditsArguments() bool
 	// Restart stops a running instance, so that its restart policy starts it again.
 	Restart(id backend.InstanceID, reason string)
 }

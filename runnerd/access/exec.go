@@ -48,7 +48,8 @@ func copyRequestOf(c *runnerpb.Copy) *execRequest {
 	return &execRequest{copy: true, path: c.Path, into: c.Into, input: c.Into}
 }
 
-func (r *execRequest) String() string {
+// describe returns the action of an audit entry. Arguments are often passwords, so it has only their number, unless showsArguments is set.
+func (r *execRequest) describe(showsArguments bool) string {
 	switch {
 	case r.copy && r.into:
 		return fmt.Sprintf("copy into %.200q", r.path)
@@ -61,7 +62,11 @@ func (r *execRequest) String() string {
 		as = fmt.Sprintf(" as %.64q", r.user)
 	}
 
-	return fmt.Sprintf("exec %.200q%s", r.arguments, as)
+	isSignal := r.is(attach.CommandSignal) && r.validate() == nil
+	if showsArguments || isSignal || len(r.arguments) == 0 {
+		return fmt.Sprintf("exec %.200q%s", r.arguments, as)
+	}
+	return fmt.Sprintf("exec %.200q (arguments: %d)%s", r.arguments[0], len(r.arguments)-1, as)
 }
 
 // is reports whether the request is for one of the commands that runnerd implements.
@@ -99,7 +104,7 @@ func (i Instance) subject() string { return cmp.Or(i.Spec.FilesOf, i.Key) }
 
 // attachExec verifies an operator's grant and starts a command with the instance's user, cgroup and namespaces.
 func (s *Server) attachExec(from *Session, channel uint64, i Instance, grant []byte, r *execRequest) {
-	what := fmt.Sprintf("%s in %s %.100q", r, i.ID, i.subject())
+	what := fmt.Sprintf("%s in %s %.100q", r.describe(s.host.AuditsArguments()), i.ID, i.subject())
 	job, operator, err := s.permitExec(i, grant, r)
 	if err != nil {
 		s.process.Audit.Denied(from.Source(), what, err.Error())

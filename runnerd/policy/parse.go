@@ -96,6 +96,7 @@ func (p *parser) keywords() *keyword.Table {
 	t.Size("memory", 1<<20, 1<<51, func(bytes int64) { policy.MemoryMiB = uint32(bytes >> 20) })
 
 	t.Size("log_rate", 0, 1<<30, func(bytes int64) { policy.LogRate = int(bytes) })
+	t.Bool("audit_arguments", &policy.AuditsArguments)
 	t.Bool("log_journal", &policy.Journal)
 	t.Duration("log_retention", &policy.LogRetention, time.Minute, 365*24*time.Hour)
 

@@ -27,15 +27,16 @@ type Policy struct {
 	// LogRetention is how long the log of a removed instance is kept; 0 selects the default.
 	LogRetention time.Duration
 
-	Instances     int    // instances at a time
-	CPUMillicores uint32 // cap on the sum of requests, 0 = the host's
-	MemoryMiB     uint32 // cap on all instances together, 0 = see MemoryCapacity
-	LogRate       int    // bytes per second and instance
-	Journal       bool   // copy the output of instances to journald
-	PortMin       uint16 // no instance publishes a port below it
-	Processes     []Process
-	Wasm          *Wasm // nil: no modules
-	Containers    Containers
+	Instances       int    // instances at a time
+	CPUMillicores   uint32 // cap on the sum of requests, 0 = the host's
+	MemoryMiB       uint32 // cap on all instances together, 0 = see MemoryCapacity
+	LogRate         int    // bytes per second and instance
+	AuditsArguments bool   // the audit log has the arguments of an exec
+	Journal         bool   // copy the output of instances to journald
+	PortMin         uint16 // no instance publishes a port below it
+	Processes       []Process
+	Wasm            *Wasm // nil: no modules
+	Containers      Containers
 	// AllowUnlimited allows containers even if this host cannot enforce their limits.
 	AllowUnlimited bool
 	Registries     []Registry
