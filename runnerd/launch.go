@@ -229,10 +229,16 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	}
 }
 
-// journalFields returns the fields of an instance's entries in the journal, or nil if the policy sends none there.
+// journalFields returns the fields of an instance's entries in the journal, or nil if neither the policy nor its spec
+// sends any there.
 // i is nil if the instance was forgotten while its killed shim was being replaced.
 func journalFields(p *policy.Policy, i *instance) []string {
-	if !p.Journal || i == nil {
+	if i == nil {
+		return nil
+	}
+
+	own := i.spec.Journal.Fields(i.id.Slot)
+	if !p.Journal && own == nil {
 		return nil
 	}
 
@@ -243,11 +249,11 @@ func journalFields(p *policy.Policy, i *instance) []string {
 		"COLLOID_WORKLOAD=" + name,
 		"COLLOID_REPLICA=" + strconv.Itoa(int(i.id.Slot)),
 	}
-	if i.spec != nil && i.spec.Project != "" {
+	if i.spec.Project != "" {
 		fields = append(fields, "COLLOID_PROJECT="+i.spec.Project)
 	}
 
-	return fields
+	return append(fields, own...)
 }
 
 // launched handles the result of a launch. A denial is final. Any other error counts as an exit, to which the restart

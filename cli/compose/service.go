@@ -163,14 +163,6 @@ func (s *service) restartLimit(policy, attempts string) string {
 	return ""
 }
 
-// logging translates the driver none. It leaves any other for checkKeys to report.
-func (s *service) logging() {
-	if orZero(s.Logging).Driver == "none" {
-		s.put("logging", "discard_output", "true")
-		s.Logging = nil
-	}
-}
-
 func (s *service) placement() {
 	mode := strings.TrimSuffix(s.Deploy.Mode, "-job")
 	if mode != "" && mode != "global" && mode != "replicated" {

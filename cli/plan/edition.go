@@ -1,6 +1,10 @@
 package plan
 
-import "colloid.net/internal/workload"
+import (
+	"strings"
+
+	"colloid.net/internal/workload"
+)
 
 // settleEdition marks a new Compose service with the current edition. A service of an earlier one keeps its container, if the only
 // changes are lines that were ignored when it was deployed: nothing tells whether its file has had them all along.
@@ -17,10 +21,19 @@ func (p *planner) settleEdition(st *Step) {
 	}
 
 	kept := *st.Spec
-	if old.RestartLimit == 0 {
+	var ignored []string
+	if old.Edition < workload.EditionLimits && old.RestartLimit == 0 && kept.RestartLimit > 0 {
 		kept.RestartLimit = 0
+		ignored = append(ignored, "a limit of restarts")
 	}
-	kept.DiscardsOutput = kept.DiscardsOutput && old.DiscardsOutput
+	if old.Edition < workload.EditionLimits && !old.DiscardsOutput && kept.DiscardsOutput {
+		kept.DiscardsOutput = false
+		ignored = append(ignored, "the log driver none")
+	}
+	if old.Edition < workload.EditionJournal && old.Journal == (workload.Journal{}) && kept.Journal != old.Journal {
+		kept.Journal = old.Journal
+		ignored = append(ignored, "the log driver journald")
+	}
 
 	keepsContainer := kept.LayerDigest() == old.LayerDigest()
 	if keepsContainer && kept.Digest() != st.Spec.Digest() {

@@ -39,7 +39,7 @@ func encodeAsSaved(project *filetree.Project, clean *workload.Environment, block
 // keepSavedSecrets lets a workload that an earlier version has deployed keep the carriage returns in its secrets. A database may
 // have such a value as its password, so the value must not change unless the operator changes the file.
 func (d *draft) keepSavedSecrets(s *client.Session, stored []*workload.Spec) error {
-	if d.asSaved == nil || len(stored) == 0 || stored[0].Edition >= workload.CurrentEdition {
+	if d.asSaved == nil || len(stored) == 0 || stored[0].Edition >= workload.EditionLimits {
 		return nil
 	}
 

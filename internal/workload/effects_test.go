@@ -22,6 +22,7 @@ var effects = map[string]string{
 	"TestCopyIntoContainersThatAreFull":            "disk",
 	"TestProcessLimitStopsAForkBomb":               "pids",
 	"TestServicesEndWithTheirCode":                 "restart",
+	"TestJournaldDriverReachesTheJournal":          "journal",
 	"TestOutputCanBeDiscarded":                     "discard_output",
 	"TestComposeProjectsAndEverydayCommands":       "project",
 	"TestDeterministicResultsSurviveWorkerRestart": "deterministic",

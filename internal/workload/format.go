@@ -160,6 +160,7 @@ func (s *Spec) policyLines(w *lineWriter) {
 	w.putIf(!s.Health.isZero(), "health", s.Health.words()...)
 	w.putIf(s.Restart != RestartAlways, "restart", s.restartWord())
 	w.putIf(s.DiscardsOutput, "discard_output", "true")
+	w.putIf(s.Journal != Journal{}, "journal", syntax.Quote(s.Journal.Name), syntax.Quote(s.Journal.Tag))
 	w.putIf(s.Update != Update{}, "update", s.Update.words()...)
 	w.putIf(s.Failover != FailoverDefault, "failover", s.Failover.String())
 	w.putIf(s.FailoverAfterSeconds != 0, "failover_after", formatSeconds(s.FailoverAfterSeconds))

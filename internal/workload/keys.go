@@ -64,6 +64,7 @@ func init() {
 		"max_loss":           {"5m", 1, 1, false, readMaxLoss},
 		"health":             {healthUsage, 1, many, false, readHealth},
 		"restart":            {"always|on-failure[:N]|never", 1, 1, false, readRestart},
+		"journal":            {"NAME [TAG]", 1, 2, false, readJournal},
 		"discard_output":     {"true|false", 1, 1, false, readDiscardOutput},
 		"update":             {updateUsage, 1, 5, false, readUpdate},
 		"constraint":         {"LABEL=VALUE|LABEL!=VALUE", 1, 1, true, readConstraint},

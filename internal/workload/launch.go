@@ -23,6 +23,7 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 	// An earlier edition left these out, and its services must be split as they were.
 	written.RestartLimit = 0
 	written.DiscardsOutput = false
+	written.Journal = Journal{}
 	if pinnedSize(&written) <= splitSize {
 		return head, nil
 	}

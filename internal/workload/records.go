@@ -80,6 +80,7 @@ var recordCodecs = []recordCodec{
 	numberRecord(0xb1, func(s *Spec) *uint16 { return &s.RestartLimit }),
 	flagRecord(0xb2, func(s *Spec) *bool { return &s.DiscardsOutput }),
 	flagRecord(0xb3, func(s *Spec) *bool { return &s.Direct }),
+	{0xb4, encodeJournal, decodeJournal},
 	textRecord(0xb8, func(s *Spec) *string { return &s.Project }),
 	numberRecord(0xb9, func(s *Spec) *uint8 { return &s.Generation }),
 	// read-only volume: index

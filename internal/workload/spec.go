@@ -194,6 +194,7 @@ type Spec struct {
 	Restart              RestartPolicy
 	RestartLimit         uint16 // with RestartOnFailure, the number of restarts after which an instance gives up; 0 = none
 	DiscardsOutput       bool   // no log is kept
+	Journal              Journal
 	Update               Update
 	Failover             Failover
 	FailoverAfterSeconds uint32 // wait before a takeover of the volumes; 0 = FailoverAfterDefault

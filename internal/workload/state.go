@@ -38,7 +38,13 @@ type State struct {
 
 // CurrentEdition rises when the CLI begins to act on lines of a Compose file that it used to ignore. A stored service of an
 // earlier edition may have had such a line all along, so the line is no reason to replace its container.
-const CurrentEdition = 1
+const CurrentEdition = EditionJournal
+
+// The editions, each named after the lines that it was the first to act on.
+const (
+	EditionLimits  = 1 // a limit of restarts, and the log driver none
+	EditionJournal = 2 // the log driver journald
+)
 
 // Recreate replaces the containers of a service, as `colloid up --force-recreate` does. With paths of the host it increments both
 // counters, which tells runnerd that this is neither `down` nor `restart`.

@@ -88,6 +88,7 @@ func (s *Spec) check() problems {
 	s.checkRestore(&l)
 	s.checkEdit(&l)
 	s.checkDockerCompatible(&l)
+	s.checkJournal(&l)
 	s.checkReservation(&l)
 	s.checkAccepted(&l)
 	s.checkUnknown(&l)
