@@ -130,7 +130,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		return nil // the instance has been removed meanwhile
 	}
 
-	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, routePorts: routePortsOf(m)}
+	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, ranElsewhere: m.RanElsewhereUnixSeconds, routePorts: routePortsOf(m)}
 	permit, err := s.admit(i, m)
 	if err == nil {
 		err = s.options.Process.Admit()

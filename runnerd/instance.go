@@ -104,6 +104,9 @@ type instance struct {
 
 	files runFiles
 
+	ranElsewhere uint64 // see runnerpb.Start
+	leftLayer    string // see backend.Job
+
 	client *jobClient // see Supervisor.clientOf
 
 	moved bool // the host's address changed before the process was ready; see Supervisor.running
@@ -156,6 +159,8 @@ func (i *instance) record() record.Record {
 
 	r.SetUint("failures", uint64(i.failures))
 	r.SetUint("oom_kills", uint64(i.oomKills))
+	r.SetUint("ran_elsewhere", i.ranElsewhere)
+	r.Set("left_layer", i.leftLayer)
 	r.SetUint("edit", i.files.edit)
 	r.Set("takes_edits", strconv.FormatBool(i.files.takesEdits))
 	return r
@@ -181,6 +186,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 		delay: time.Duration(r.Int("delay")), next: time.Duration(r.Int("next")),
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
 		oomKills: uint32(r.Uint("oom_kills")), failures: uint32(r.Uint("failures")),
+		ranElsewhere: r.Uint("ran_elsewhere"), leftLayer: r.Get("left_layer"),
 		files: runFiles{edit: r.Uint("edit"), takesEdits: r.Get("takes_edits") == "true", isInDoubt: true},
 	}
 

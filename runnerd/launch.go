@@ -155,7 +155,10 @@ func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int,
 	}
 
 	started, err := job.Run(ctx)
-	s.report(id, epoch, func(i *instance) { s.launched(i, started, err) })
+	s.report(id, epoch, func(i *instance) {
+		i.leftLayer = job.LeftLayer
+		s.launched(i, started, err)
+	})
 }
 
 // progressReporter returns a function that shows fetch progress as the instance's reason in status.
@@ -221,7 +224,7 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	return &backend.Job{
 		Files: files, Secrets: secretsOf(i.supplied), Backend: s.backends[i.spec.Runtime], Release: s.release,
 		ID: i.id, Key: i.key, Spec: i.spec, Permit: permit,
-		Groups: s.options.Groups, Group: i.group, Cell: i.cell, CheckCleanup: s.checkCleanup,
+		Groups: s.options.Groups, Group: i.group, Cell: i.cell, RanElsewhere: i.ranElsewhere, CheckCleanup: s.checkCleanup,
 		Config: shim.Config{
 			Directory: i.directory, LogRate: s.policy.LogRate, Environment: environment(i),
 			OOMScore: oomScore(i.spec, s.total.MemoryMiB), DiscardsOutput: i.spec.DiscardsOutput,

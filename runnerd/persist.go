@@ -120,6 +120,7 @@ func (s *Supervisor) checkTrouble() {
 	}
 
 	alarms = append(alarms, s.pathAlarms()...)
+	alarms = append(alarms, s.leftLayerAlarms()...)
 	alarms = append(alarms, s.fileAlarms...)
 	alarms = append(alarms, s.diskFillers.alarms(time.Now())...)
 	if sameAlarms(alarms, s.trouble) {

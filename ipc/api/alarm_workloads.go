@@ -67,6 +67,10 @@ var (
 		"A container's files outside volumes leave a host short of disk space, or Colloid has stopped the container because of them.",
 		"Start the container if it is stopped, and delete those files. Mount a volume at the path where the container writes, or set `disk`.")
 
+	AlarmWorkloadLayerLeft = defineAlarm("workload-layer-left",
+		"A service has returned from another host. It has started from its image, because its files outside volumes had an older state.",
+		"If those files matter, copy them from the path that the alarm names, and mount a volume for them. The next update removes them.")
+
 	AlarmWorkloadLimit = defineAlarm("workload-limit",
 		"An instance has recently reached a resource limit, such as its number of processes.",
 		"Raise the limit. The alarm clears ten minutes after the limit was last reached.")

@@ -38,7 +38,7 @@ func (rc *reconciler) noteLeftFiles(view *workloadView, next *schema.EndpointIns
 		return
 	}
 
-	rc.host.Log(controller.LevelInfo, "a replica moves here without its container's files, and finds older ones if it ran here before",
+	rc.host.Log(controller.LevelInfo, "a replica moves here without its container's files",
 		"workload", view.name, "replica", next.Slot, "from", cell.String())
 	if view.leftFiles == nil {
 		view.leftFiles = map[uint16]leftFiles{}

@@ -512,6 +512,7 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action ru
 	if action.Kind == runstate.Start {
 		action.RoutePorts = sv.routePorts(view, l)
 		action.ResetBackoff = l.resetsBackoff
+		action.RanElsewhere = view.elsewhere[l.slot].ran
 	}
 
 	return action, true

@@ -55,6 +55,7 @@ type reconciler struct {
 // reconcile decides about a workload and acts. It returns the work done, and whether the decision has come to rest.
 func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 	rc.supervisor.followHost(view)
+	rc.noteRunsElsewhere(view)
 	delete(rc.views.bodiless, view)
 	if rc.cells.mode.acts {
 		rc.archive.discardStale(view)

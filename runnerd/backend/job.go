@@ -45,6 +45,11 @@ type Job struct {
 	// privileged code uses PinnedRoot, which leads to the same directory while the volumes are held.
 	VolumeRoot, PinnedRoot string
 	Config                 shim.Config // completed by the backend
+	// RanElsewhere is when the replica last ran on another host; see runnerpb.Start.
+	RanElsewhere uint64
+	// LeftLayer is set by a container's Prepare: the directory of the files that the replica wrote on this host before it ran on
+	// another, or "".
+	LeftLayer string
 	// Operator is set for an operator's exec, as opposed to a health check.
 	Operator bool
 	// StartsSoon is set for the prefetch of an instance that waits only for its predecessor or its volumes.

@@ -123,6 +123,7 @@ type Action struct {
 	Environment  *workload.Environment
 	RoutePorts   []uint16 // for Start; see runnerpb.Start
 	ResetBackoff bool     // likewise
+	RanElsewhere uint64   // likewise
 	StartsSoon   bool     // for Prepare; likewise
 }
 

@@ -147,10 +147,16 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	}
 
 	layer := b.Kept.Layer(j.Key, j.ID.Slot, j.Spec)
-	isNew := layer == "" || !exists(filepath.Join(layer, fileCreated))
 	if err := b.Kept.take(j, base); err != nil {
 		return nil, err
 	}
+	if layer != "" {
+		if err := leaveIfOutdated(layer, j.RanElsewhere); err != nil {
+			return nil, fmt.Errorf("set the container's older files aside: %w", err)
+		}
+		j.LeftLayer = lastLeft(layer)
+	}
+	isNew := layer == "" || !exists(filepath.Join(layer, fileCreated))
 
 	// Set up the root and the network concurrently.
 	var lease podnet.Lease

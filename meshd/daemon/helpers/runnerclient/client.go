@@ -325,7 +325,8 @@ func (c *Client) Do(action runstate.Action) bool {
 	switch action.Kind {
 	case runstate.Start, runstate.Prepare:
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
-			PrepareOnly: action.Kind == runstate.Prepare, StartsSoon: action.StartsSoon, ResetBackoff: action.ResetBackoff}
+			PrepareOnly: action.Kind == runstate.Prepare, StartsSoon: action.StartsSoon, ResetBackoff: action.ResetBackoff,
+			RanElsewhereUnixSeconds: action.RanElsewhere}
 		for _, port := range action.RoutePorts {
 			start.RoutePorts = append(start.RoutePorts, uint32(port))
 		}
