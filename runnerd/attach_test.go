@@ -486,3 +486,23 @@ func TestUsageIsMeasuredOnDemand(t *testing.T) {
 		}
 	}
 }
+
+func TestAuditLogHasArgumentsOnlyIfPolicyAsks(t *testing.T) {
+	h := newHost(t)
+	h.writePolicy(operatorPolicy())
+	c := runnerdtest.Attach(t, h.open())
+	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
+	c.Await(id, ready)
+
+	log := filepath.Join(h.directory, "audit.log")
+	openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"/bin/true", "-pSECRET", "shop"}}).exit()
+	awaitText(t, log, "ended: ")
+	if text, _ := os.ReadFile(log); bytes.Contains(text, []byte("SECRET")) || !bytes.Contains(text, []byte(`exec "/bin/true" (arguments: 2)`)) {
+		t.Errorf("the audit log has:\n%s", text)
+	}
+
+	h.writePolicy(operatorPolicy() + "audit_arguments true")
+	c.AwaitAcknowledged(c.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}}))
+	openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"/bin/true", "-pSHOWN"}}).exit()
+	awaitText(t, log, "-pSHOWN")
+}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd"
 	"colloid.net/runnerd/runnerdtest"
 )
 
@@ -299,4 +301,41 @@ func TestStuckCleanupLetsAnotherHostTry(t *testing.T) {
 	os.Remove(trash)
 	client.Until("the end of the alarm and the denial", func() bool { return !hasCleanupAlarm(client) && client.Locked(id) == nil })
 	client.Await(client.Start("spread.web", 0, spec), ready)
+}
+
+// After a power cut every instance has to be cleaned up, on a disk that is then at its busiest.
+func TestStartWaitsForNoCleanupOfAnotherInstance(t *testing.T) {
+	testenv.Full(t)
+	h := newHost(t)
+	testenv.MountDisk(t, h.directory)
+	s := h.open()
+	client, spec := runnerdtest.Attach(t, s), runnerdtest.Spec(h.binary, "sleep")
+
+	var old []runnerd.InstanceID
+	for slot := range uint32(30) {
+		old = append(old, client.Start("spread.web", slot, spec))
+	}
+	for _, id := range old {
+		client.Await(id, ready)
+	}
+	s.Close()
+	for _, id := range old {
+		h.reboot(id)
+	}
+
+	var lifts []func()
+	for _, id := range old[1:] {
+		lifts = append(lifts, testenv.Obstruct(t, h.instanceFile(id, "")))
+	}
+
+	var opened atomic.Pointer[runnerd.Supervisor]
+	go func() { opened.Store(h.open()) }()
+	testenv.Eventually(t, "the start of runnerd", func() bool { return opened.Load() != nil })
+	client = runnerdtest.Attach(t, opened.Load())
+	client.Await(client.Start("spread.web", 0, spec), ready)
+
+	for _, lift := range lifts {
+		lift()
+	}
+	client.Await(client.Start("spread.web", 1, spec), ready)
 }

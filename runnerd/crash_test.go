@@ -222,9 +222,7 @@ func TestStateOfPreviousBootIsDiscarded(t *testing.T) {
 	if client.Count() != 0 || !p.Alive() {
 		t.Fatalf("%d instances, alive %v", client.Count(), p.Alive())
 	}
-	if _, err := os.Stat(h.instanceFile(id, "")); !os.IsNotExist(err) {
-		t.Fatal("the instance directory was not removed")
-	}
+	awaitNoFiles(t, h.instanceFile(id, ""))
 }
 
 // This runs everything as UID 65534.

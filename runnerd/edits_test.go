@@ -1,6 +1,7 @@
 package runnerd_test
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"regexp"
@@ -11,6 +12,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
@@ -263,4 +265,40 @@ func TestCompromisedMeshdEditsOnlyAsSigned(t *testing.T) {
 	b.deliver(sign(b.start(through)))
 	b.expect("/le/out/x", "x")
 	b.expect("/etc/x", "")
+}
+
+func TestCopiesLeaveAContainerItsMemory(t *testing.T) {
+	testenv.Full(t)
+	b := newEditedBox(t)
+	content := bytes.Repeat([]byte("GeoIP 123\n"), 800_000)
+	files := &workload.Environment{Files: []workload.File{{Path: "/geo.db", Mode: 0o444, Content: content}}}
+
+	const script = "dd if=/dev/zero of=/dev/shm/used bs=64k count=848 && echo full && exec sleep 1000" // 53 MiB
+	b.release = b.spec(v1.Config{Entrypoint: []string{"sh", "-c", script}, StopSignal: "SIGKILL"})
+	b.release.MemoryMiB, b.release.EnvironmentDigest = 64, digestOf(t, files)
+	b.run()
+	if !b.client.Hello.LimitsEnforced {
+		t.Skip("needs the cgroup controller memory")
+	}
+
+	start, _ := proto.Marshal(b.start(files))
+	for part := range slices.Chunk(start, 32<<10) {
+		start = start[len(part):]
+		fragment := &runnerpb.StartFragment{Data: part, Last: len(start) == 0}
+		b.client.AwaitAcknowledged(b.client.Send(&runnerpb.Command{Body: &runnerpb.Command_StartFragment{StartFragment: fragment}}))
+	}
+
+	testenv.Eventually(t, "the container's memory to fill", func() bool {
+		i := b.client.Instance(b.id)
+		if i.GetOomKills()+i.GetRestarts() > 0 {
+			t.Fatalf("the container has been killed: %s", i.Reason)
+		}
+		return i.GetState() == ready && strings.Contains(b.log(b.id), "full")
+	})
+	if got, err := os.ReadFile(b.inside("/geo.db")); !bytes.Equal(got, content) {
+		t.Errorf("the file has %d bytes (%v), want %d", len(got), err, len(content))
+	}
+
+	b.client.Stop(b.id, 0)
+	b.client.AwaitGone(b.id)
 }

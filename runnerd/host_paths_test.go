@@ -98,3 +98,57 @@ func TestFailureNamesDroppedPrivileges(t *testing.T) {
 	client.Stop(id, 0)
 	client.AwaitGone(id)
 }
+
+func TestHostPathWaitsForItsDisk(t *testing.T) {
+	testenv.Full(t)
+	prefix := t.TempDir()
+	c := newContainers(t, "allow_unlimited true\npath "+prefix+" project=shop")
+	client, point := c.connect(), prefix+"/media"
+	os.Mkdir(point, 0o755)
+
+	disk := t.TempDir()
+	mount := func() {
+		if err := unix.Mount(disk, point, "", unix.MS_BIND, ""); err != nil {
+			t.Fatal(err)
+		}
+	}
+	unmount := func() { unix.Unmount(point, unix.MNT_DETACH) }
+	t.Cleanup(unmount)
+
+	spec := c.mounting(point, "true")
+	launch := func(want string) {
+		t.Helper()
+		id := client.Start("spread.tv", 0, spec)
+		client.Until(want, func() bool {
+			i := client.Locked(id)
+			return i.GetState() == ready || strings.Contains(i.GetReason(), "was a mount point")
+		})
+		if waits := client.Instance(id).State != ready; waits != (want != "a start") {
+			t.Fatalf("want %s, got %v", want, client.Instance(id))
+		}
+
+		if want == "a wait for the disk" {
+			client.Until("the alarm", func() bool {
+				return slices.ContainsFunc(client.Hello.Alarms, func(a *runnerpb.Alarm) bool { return strings.Contains(a.Hint, "--force-recreate") })
+			})
+			mount()
+			client.Await(id, ready)
+		}
+		client.Stop(id, 0)
+		client.AwaitGone(id)
+		unmount()
+	}
+
+	mount()
+	launch("a start")
+	launch("a wait for the disk")
+
+	spec.Recreation++
+	launch("a wait after down and up")
+	spec.Generation++
+	launch("a wait after a restart")
+
+	spec.Recreate()
+	launch("a start")
+	launch("a start")
+}

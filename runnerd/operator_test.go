@@ -22,6 +22,7 @@ import (
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/runnerdtest"
 )
@@ -431,4 +432,16 @@ func asNobody(f func() error) error {
 	}()
 
 	return <-result
+}
+
+func TestAMissingOperatorSocketIsAnAlarm(t *testing.T) {
+	s := newHost(t).open()
+	client := runnerdtest.Attach(t, s)
+	if s.ServeOperators(t.TempDir()+"/missing/runnerd.sock") == nil {
+		t.Fatal("runnerd serves a socket in a missing directory")
+	}
+
+	client.Until("the alarm", func() bool {
+		return slices.ContainsFunc(client.Hello.Alarms, func(a *runnerpb.Alarm) bool { return a.Code == "runner-degraded" })
+	})
 }

@@ -80,6 +80,7 @@ func TestKeysAreTranslated(t *testing.T) {
 		{`ulimits: {nofile: 9, memlock: {soft: -1, hard: -1}}, shm_size: 1g`, "ulimit nofile 9:9|ulimit memlock -1:-1|shm_size 1024mb"},
 		{`healthcheck: {test: a}, x-colloid: {health: http 80 /, alias: [a, b]}`, "health http 80 /|alias web|alias b"},
 		{`restart: "on-failure:2", logging: {driver: none}`, "restart on-failure:2|discard_output true"},
+		{`container_name: gate, logging: {driver: journald, options: {tag: "edge/{{ .Name }}"}}`, "alias gate|journal gate edge/gate"},
 		{`restart: "on-failure:0"`, "restart on-failure"},
 		{`deploy: {restart_policy: {condition: on-failure, max_attempts: 3}}`, "restart on-failure:3"},
 		{`init: true`, "restart on-failure|docker_compatible true"},

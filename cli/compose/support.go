@@ -53,7 +53,7 @@ var serviceSupport = support{
 		"depends_on.restart":             "a service keeps its address when it is updated, so its clients are not restarted",
 		"healthcheck.start_interval":     "a service that is starting is checked several times a second at first, and then less often",
 		"develop":                        "apply the file again after a change",
-		"logging":                        "logs are rotated on each host and read with `colloid logs`",
+		"logging":                        "only the drivers none and journald apply; logs are rotated on each host and read with `colloid logs`",
 		"pull_policy pull_refresh_after": "a tag is resolved when it is first applied, and again only with --pull or pull_policy: always",
 
 		"memswap_limit mem_swappiness": "a service with a memory limit gets no swap",

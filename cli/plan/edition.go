@@ -8,6 +8,7 @@ import (
 
 // settleEdition marks a new Compose service with the current edition. A service of an earlier one keeps its container, if the only
 // changes are lines that were ignored when it was deployed: nothing tells whether its file has had them all along.
+// During an upgrade the driver journald stays ignored even in a new container, because an older host could not run the service otherwise.
 func (p *planner) settleEdition(st *Step) {
 	old := p.replaced(st).latest()
 	switch {
@@ -35,10 +36,16 @@ func (p *planner) settleEdition(st *Step) {
 		ignored = append(ignored, "the log driver journald")
 	}
 
-	keepsContainer := kept.LayerDigest() == old.LayerDigest()
-	if keepsContainer && kept.Digest() != st.Spec.Digest() {
+	switch {
+	case ignored == nil:
+	case kept.Journal != st.Spec.Journal && p.view.isUpgrading():
 		st.Spec = &kept
-		p.note(CodeDefinition, st, nil, st.Name()+" keeps its container from an earlier version of Colloid, which ignored a limit of restarts "+
-			"and the log driver none\n  They take effect with the next change of the service, or with `colloid up -d --force-recreate SERVICE`.")
+		p.note(CodeDefinition, st, nil, st.Name()+" is from an earlier version of Colloid, which ignored "+strings.Join(ignored, " and ")+"\n"+
+			"  To apply that, finish the upgrade with `colloid cells upgrade`, and then run `colloid up -d --force-recreate SERVICE`.")
+	case kept.LayerDigest() == old.LayerDigest():
+		st.Spec = &kept
+		p.note(CodeDefinition, st, nil, st.Name()+" keeps its container from an earlier version of Colloid, which ignored "+
+			strings.Join(ignored, " and ")+"\n"+
+			"  That takes effect with the next change of the service, or with `colloid up -d --force-recreate SERVICE`.")
 	}
 }

@@ -75,6 +75,42 @@ var defaultsMutants = []mutant{
 		suite: suite{"runnerd", "TestOutputCanBeDiscarded"},
 	},
 	{
+		name:  "defaults-older-layer-returns",
+		file:  "runnerd/backend/oci/left.go",
+		edits: []edit{{"if lastUse < elsewhere &&", "if false &&"}},
+		suite: suite{"runnerd", "TestALayerIsNotMountedAfterItsReplicaHasRunElsewhere"},
+	},
+	{
+		name:  "defaults-current-layer-is-left",
+		file:  "runnerd/backend/oci/left.go",
+		edits: []edit{{"max(lastUse, elsewhere, time", "max(lastUse, time"}},
+		suite: suite{"runnerd", "TestALayerIsNotMountedAfterItsReplicaHasRunElsewhere"},
+	},
+	{
+		name:  "defaults-run-elsewhere-is-not-reported",
+		file:  "meshd/workloads/local.go",
+		edits: []edit{{"= view.elsewhere[l.slot].ran", "= 0"}},
+		suite: suite{"test/sim", "TestReboot_AReturningReplicaKnowsThatItHasRunElsewhere"},
+	},
+	{
+		name:  "defaults-service-starts-without-its-disk",
+		file:  "runnerd/hostpath/disks.go",
+		edits: []edit{{"if isUncovered && !isRecreated {", "if false && isUncovered && !isRecreated {"}},
+		suite: suite{"runnerd", "TestHostPathWaitsForItsDisk"},
+	},
+	{
+		name:  "defaults-down-ends-the-wait-for-a-disk",
+		file:  "internal/workload/state.go",
+		edits: []edit{{"int8(s.Generation-generation) > 0 && ", ""}},
+		suite: suite{"runnerd", "TestHostPathWaitsForItsDisk"},
+	},
+	{
+		name:  "defaults-audit-log-has-passwords",
+		file:  "runnerd/access/exec.go",
+		edits: []edit{{"if showsArguments || isSignal", "if true || isSignal"}},
+		suite: suite{"runnerd", "TestAuditLogHasArgumentsOnlyIfPolicyAsks"},
+	},
+	{
 		name:  "defaults-driver-none-stores-output",
 		file:  "runnerd/launch.go",
 		edits: []edit{{" DiscardsOutput: i.spec.DiscardsOutput,", ""}},

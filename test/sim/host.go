@@ -69,6 +69,7 @@ type instance struct {
 	oomKills uint32
 	handed   bool // runnerd has the environment that the specification names
 
+	ranElsewhere uint64 // see runstate.Action
 	edit         uint64 // see runstate.Actual
 	takesNoEdits bool   // likewise
 
@@ -235,7 +236,7 @@ func (h *host) start(action runstate.Action) {
 	h.nextPID++
 	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: runstate.Starting,
 		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil, routePorts: action.RoutePorts}
-	i.edit = spec.EditID()
+	i.edit, i.ranElsewhere = spec.EditID(), action.RanElsewhere
 	if reason := h.refusal(spec); reason != "" {
 		h.deny(i, reason)
 		return

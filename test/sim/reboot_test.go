@@ -87,6 +87,60 @@ func TestReboot_EachMoveAwayFromAnImagesVolumeIsAnAlarm(t *testing.T) {
 	}
 }
 
+func TestReboot_AReturningReplicaKnowsThatItHasRunElsewhere(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	const key = "spread.web"
+	deploy := func(edit func(*workload.Spec)) {
+		s.release(key, "a/web:1", time.Minute, func(w *workload.Spec) {
+			w.Runtime, w.ImageDigest, w.DockerCompatible = workload.RuntimeOCI, [32]byte{1}, true
+		}, edit)
+	}
+
+	// isOutdated reports whether runnerd would leave a layer that it had mounted at some time.
+	isOutdated := func(n *Node, mounted time.Time) bool {
+		for _, i := range n.host.instances {
+			return i.ranElsewhere > uint64(mounted.Unix())
+		}
+		t.Fatalf("n%d has no instance: %s", n.Index, s.describe())
+		return false
+	}
+
+	deploy(func(*workload.Spec) {})
+	first := s.hosts(key)[0]
+	mounted := first.cell.Host().Wall()
+	first.PowerOff()
+	s.pass(time.Minute)
+	first.Boot()
+	s.pass(time.Minute)
+
+	for try := 0; s.hosts(key)[0] != first && try < 4; try++ {
+		other := s.hosts(key)[0]
+		other.PowerOff()
+		s.pass(time.Minute)
+		if s.hosts(key)[0] != first {
+			other.Boot()
+			s.pass(time.Minute)
+		}
+	}
+	if !isOutdated(first, mounted) {
+		t.Error("the replica would get its older files")
+	}
+
+	// The record on the dead host stays, and says that the replica runs there.
+	mounted = first.cell.Host().Wall()
+	deploy(func(w *workload.Spec) { w.Generation = 1 })
+	if isOutdated(first, mounted) {
+		t.Error("a restart would lose the replica's files")
+	}
+
+	deploy(func(w *workload.Spec) { w.Generation, w.Replicas = 1, 0 })
+	deploy(func(w *workload.Spec) { w.Generation = 1 })
+	if isOutdated(first, mounted) {
+		t.Error("stop and start would lose the replica's files")
+	}
+}
+
 func TestReboot_ReplicaMovesIfRunnerdDoesNotStart(t *testing.T) {
 	t.Parallel()
 	s, first := siteWithOneReplica(t)

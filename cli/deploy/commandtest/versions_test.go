@@ -1,8 +1,10 @@
 package commandtest
 
 import (
+	"slices"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -19,5 +21,30 @@ func TestSettingsOfThePreviousFormatDeployDuringAnUpgrade(t *testing.T) {
 
 	if spec := l.Held("spread.shop-db"); spec.RestartLimit != 2 || !spec.DiscardsOutput {
 		t.Errorf("the cluster has %+v", spec)
+	}
+}
+
+func TestADeployedServiceGetsTheDriverJournaldWithItsNextUpdate(t *testing.T) {
+	const key, journald = "spread.shop-db", "logging: {driver: journald}"
+	l := newLaptop(t)
+	l.must(apply, service("db", ""))
+	l.change(key, func(spec *workload.Spec) { spec.Edition = workload.EditionLimits })
+	before := l.Held(key).InstanceDigest()
+
+	l.must(apply, service("db", journald))
+	if l.Held(key).InstanceDigest() != before {
+		t.Error("a line that the file may have had all along has replaced the container")
+	}
+
+	l.Adjust = addOlderHost
+	l.must(apply, service("db", journald+", user: nobody"))
+	if spec := l.Held(key); spec.User != "nobody" || spec.Journal != (workload.Journal{}) {
+		t.Errorf("during an upgrade, the cluster has got %+v", spec)
+	}
+
+	l.Adjust = nil
+	l.must(apply, service("db", journald+", user: daemon"))
+	if got := l.Held(key).Journal.Fields(0); !slices.Equal(got, []string{"CONTAINER_NAME=shop-db-1", "CONTAINER_TAG=shop-db-1"}) {
+		t.Errorf("the fields are %q", got)
 	}
 }
