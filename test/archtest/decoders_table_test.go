@@ -188,9 +188,9 @@ var unfuzzed = map[string]string{
 	"cli/security readLedger":        "passes its input to encoding/json",
 	"cli/security verifyLedger":      "passes the files to package ledger, which is fuzzed",
 
-	"runnerd admittedBeforeReboot": "only compares its own file",
-	"internal/policyfile Read":     "returns the text unparsed, bounded",
-	"internal/policyfile Open":     "passes the text to the parser of the helper",
+	"runnerd Supervisor.admittedBeforeReboot": "only compares its own file",
+	"internal/policyfile Read":                "returns the text unparsed, bounded",
+	"internal/policyfile Open":                "passes the text to the parser of the helper",
 
 	"cli/workloads readSource":         "takes a file of the operator as it is",
 	"cli/client App.ReadInput":         delegatesTo + "readInput",
