@@ -1,7 +1,6 @@
 package runnerd
 
 import (
-	"path/filepath"
 	"slices"
 	"time"
 

@@ -976,9 +976,12 @@ type Start struct {
 	// Without a health check, the instance must listen on these to become ready. A repeated Start replaces them until it is.
 	RoutePorts []uint32 `protobuf:"varint,220,rep,packed,name=route_ports,json=routePorts,proto3" json:"route_ports,omitempty"`
 	// For an instance that exists: the cause of its exits may be gone, so it restarts now, and its backoff starts over.
-	ResetBackoff  bool `protobuf:"varint,221,opt,name=reset_backoff,json=resetBackoff,proto3" json:"reset_backoff,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ResetBackoff bool `protobuf:"varint,221,opt,name=reset_backoff,json=resetBackoff,proto3" json:"reset_backoff,omitempty"`
+	// The latest time at which the replica is known to have run on another host, or 0. A writable layer that was last mounted
+	// before that time has an older state, and is not mounted again.
+	RanElsewhereUnixSeconds uint64 `protobuf:"varint,250,opt,name=ran_elsewhere_unix_seconds,json=ranElsewhereUnixSeconds,proto3" json:"ran_elsewhere_unix_seconds,omitempty"`
+	unknownFields           protoimpl.UnknownFields
+	sizeCache               protoimpl.SizeCache
 }
 
 func (x *Start) Reset() {
@@ -1100,6 +1103,13 @@ func (x *Start) GetResetBackoff() bool {
 		return x.ResetBackoff
 	}
 	return false
+}
+
+func (x *Start) GetRanElsewhereUnixSeconds() uint64 {
+	if x != nil {
+		return x.RanElsewhereUnixSeconds
+	}
+	return 0
 }
 
 // File is a file provided to an instance.
@@ -3247,7 +3257,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05alone\x18\x03 \x01(\bR\x05alone\x12\x16\n" +
 	"\x06pushed\x18\x04 \x01(\bR\x06pushed\x12\x12\n" +
-	"\x04busy\x18\x05 \x01(\bR\x04busy\"\x9b\x03\n" +
+	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xd9\x03\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -3264,7 +3274,8 @@ const file_runner_proto_rawDesc = "" +
 	"startsSoon\x12 \n" +
 	"\vroute_ports\x18\xdc\x01 \x03(\rR\n" +
 	"routePorts\x12$\n" +
-	"\rreset_backoff\x18\xdd\x01 \x01(\bR\fresetBackoff\"^\n" +
+	"\rreset_backoff\x18\xdd\x01 \x01(\bR\fresetBackoff\x12<\n" +
+	"\x1aran_elsewhere_unix_seconds\x18\xfa\x01 \x01(\x04R\x17ranElsewhereUnixSeconds\"^\n" +
 	"\x04File\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x18\n" +
