@@ -33,6 +33,7 @@ func TestLogsAndUsageSurviveAReboot(t *testing.T) {
 
 	h.reboot(id)
 	c = runnerdtest.Attach(t, h.open())
+	awaitNoFiles(t, h.instanceFile(id, "")) // its log is moved in the background
 	firstFrame := func(request *runnerpb.Attach) []byte {
 		file, err := c.Attach(id, request)
 		if err != nil {

@@ -238,6 +238,7 @@ func drawPolicies(t *rapid.T, s *Spec) {
 // fullJob sets the fields that full leaves out.
 func fullJob() *Spec {
 	return &Spec{
+		Journal: Journal{Name: "report-{number}", Tag: "cron"},
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1, Project: "shop", ProjectSpelling: "shop_", Accepted: []string{"local-logs", "no-updates"},
 		Job: true, Restart: RestartNever, TimeZone: "Europe/Berlin", TimeoutSeconds: 3600,
 		Schedule:  "@daily",

@@ -11,8 +11,10 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/runnerd/policy"
 )
@@ -91,6 +93,26 @@ func TestNameServerStartsBesideTheResolver(t *testing.T) {
 	s.publishPort53AsDockerDoes()
 	s.wantResolver(a)
 	s.refused(a.Namespace, "udp", at(a.Gateway, clusternet.ResolverPort))
+}
+
+// During an upgrade, meshd still has the sockets on port 53 that the earlier runnerd has given it.
+func TestRunningContainersGetTheResolverOfTheNextRunnerd(t *testing.T) {
+	s := newStage(t)
+	port := workload.Port{Host: dnsPort, Container: dnsPort, Protocol: workload.UDP}
+	a := s.prepare("a", port)
+	s.serve(a.Namespace, "udp", at(a.IPv4, dnsPort))
+	s.n.Close()
+
+	config := net.ListenConfig{Control: setOption(unix.SO_REUSEPORT, 1)}
+	earlier, err := config.ListenPacket(t.Context(), "udp", at(a.Gateway, dnsPort).String())
+	s.must(err)
+	defer earlier.Close()
+
+	s.open()
+	s.must(s.n.Retain([]string{"a"}))
+	s.playMeshd()
+	s.wantResolver(a)
+	s.want(s.outside, "udp", at(hostOutside4, dnsPort), outside4)
 }
 
 func TestMissingResolverIsReportedAndRepaired(t *testing.T) {

@@ -3,9 +3,12 @@ package move
 import (
 	"net/netip"
 	"net/url"
+	"slices"
 
 	"colloid.net/cli/accept"
 	"colloid.net/cli/docker/engine"
+	"colloid.net/cli/plan"
+	"colloid.net/internal/workload"
 )
 
 // checkLogs refuses to end the shipping of a container's logs unannounced. The driver may come from daemon.json, so the
@@ -16,6 +19,19 @@ func (s *survey) checkLogs() {
 			s.refuseUntil(accept.LocalLogs, "Docker sends the logs of %s away with the driver %s, but Colloid would keep them on the hosts\n"+
 				"  To go on shipping them, run `colloid cluster policy add runnerd 'log_journal true'`, and forward the hosts' journals.",
 				c.Name, c.HostConfig.LogConfig.Type)
+		}
+	}
+}
+
+// checkJournal refuses to silence the journal, which fail2ban may read, if only daemon.json sends a container's logs there.
+func (s *survey) checkJournal() {
+	for _, c := range s.own {
+		isSilent := func(d plan.Desired) bool {
+			return d.Name() == s.project.WorkloadName(c.Service()) && d.Spec.Journal == workload.Journal{}
+		}
+		if c.HostConfig.LogConfig.Type == "journald" && slices.ContainsFunc(s.workloads, isSilent) {
+			s.refuseUntil(accept.LocalLogs, "Docker sends the logs of %s to the journal, but the Compose file does not say so\n"+
+				"  To keep that, give the service `logging: {driver: journald}`.", c.Name)
 		}
 	}
 }

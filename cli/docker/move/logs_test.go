@@ -10,7 +10,6 @@ import (
 func TestAMoveRefusesToEndTheShippingOfLogs(t *testing.T) {
 	for config, want := range map[string]bool{
 		`"Type": "json-file"`: false,
-		`"Type": "journald"`:  false,
 		`"Type": "syslog"`:    false,
 		`"Type": "syslog", "Config": {"syslog-address": "unixgram:///dev/log"}`:  false,
 		`"Type": "syslog", "Config": {"syslog-address": "udp://[::1]:514"}`:      false,
@@ -21,6 +20,15 @@ func TestAMoveRefusesToEndTheShippingOfLogs(t *testing.T) {
 		s := surveyOf(t, "services: {db: {image: db}}", `{"Name": "shop-db-1", $OWN(db), "HostConfig": {"LogConfig": {`+config+`}}}`, "")
 		if got := slices.ContainsFunc(s.refusals, func(r accept.Refusal) bool { return r.Name == accept.LocalLogs }); got != want {
 			t.Errorf("%s: refused %t", config, got)
+		}
+	}
+}
+
+func TestAMoveRefusesToSilenceTheJournal(t *testing.T) {
+	const container = `{"Name": "shop-db-1", $OWN(db), "HostConfig": {"LogConfig": {"Type": "journald"}}}`
+	for lines, want := range map[string]int{"": 1, ", logging: {driver: journald}": 0} {
+		if s := surveyOf(t, "services: {db: {image: db"+lines+"}}", container, ""); len(s.refusals) != want {
+			t.Errorf("with %q, the refusals are %v", lines, s.refusals)
 		}
 	}
 }

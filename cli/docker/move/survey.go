@@ -148,6 +148,7 @@ func (s *survey) check() error {
 	s.checkServices()
 	s.checkNames()
 	s.checkLogs()
+	s.checkJournal()
 	s.checkWritableFiles()
 	s.findSources()
 	if err := s.checkUndeclared(); err != nil {
