@@ -125,6 +125,7 @@ func (n *network) reconcile() {
 	partial := a
 	next := tunnel.Config{Network: a.admit(n.desired), Range: p.Range, IPv6: sysctl.HasIPv6()}
 	next.Neighbours = filter(n.underlay.Routes, p.Range.Services().Overlaps)
+	next.HostAddresses = filter(slices.SortedFunc(maps.Keys(n.underlay.MTU), netip.Addr.Compare), p.Range.Services().Contains)
 
 	// New peers and addresses wait for their audit entries. The rest must not, or workloads would call instances that are gone.
 	partial.audited = n.audit(a.added)
@@ -216,7 +217,8 @@ func (n *network) apply() error {
 	}
 
 	// Rules come first, so that no packet passes the tunnel without them.
-	changed := c.Range != old.Range || !slices.Equal(c.Neighbours, old.Neighbours) || !proto.Equal(c.Network, old.Network)
+	isSameHost := slices.Equal(c.Neighbours, old.Neighbours) && slices.Equal(c.HostAddresses, old.HostAddresses)
+	changed := c.Range != old.Range || !isSameHost || !proto.Equal(c.Network, old.Network)
 	if n.rules == nil || changed {
 		var err error
 		n.rules, err = firewall.Apply(c, n.rules)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"os/exec"
 	"testing"
 	"time"
 
@@ -198,17 +199,17 @@ func TestSurvivorOfADeadPeersConnectionIsReset(t *testing.T) {
 
 // A provider's private network may lie in the block of service addresses.
 func TestNeighboursAmongTheServiceAddresses(t *testing.T) {
-	const neighbour, unassigned = "10.127.9.7", "10.127.10.7"
+	const hostAddress, neighbour, unassigned = "10.127.9.1", "10.127.9.7", "10.127.10.7"
 	c := newCell(t)
 	lan := c.host.Attach("private", neighbour, unassigned)
 	c.config.Neighbours = []netip.Prefix{netip.MustParsePrefix("10.127.9.0/24")}
+	c.config.HostAddresses = []netip.Addr{netip.MustParseAddr(hostAddress)}
 	c.update(func([]*bpfpb.Service) {})
 
 	c.app.Expect(localApp, neighbour+":80", neighbour+" from "+localApp)
 	c.app.Expect(localApp, unassigned+":80", netnstest.Dropped)
 
 	// runnerd translates a published port like this.
-	const hostAddress = "10.127.9.1"
 	c.host.Do(func() error {
 		b := nft.NewBatch()
 		table := b.Table(nftables.TableFamilyIPv4, "published")
@@ -218,4 +219,23 @@ func TestNeighboursAmongTheServiceAddresses(t *testing.T) {
 		return err
 	})
 	lan.Expect(neighbour, hostAddress+":80", localDB+" from "+neighbour)
+}
+
+// A move reads the host's firewall with nft, and so do administrators.
+func TestNftCanListTheRules(t *testing.T) {
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skip("needs the Debian package nftables")
+	}
+
+	c := newCell(t)
+	c.config.Neighbours = []netip.Prefix{netip.MustParsePrefix("10.127.9.0/24")}
+	c.config.HostAddresses = []netip.Addr{netip.MustParseAddr("10.127.9.1")}
+	c.update(func([]*bpfpb.Service) {})
+
+	c.host.Do(func() error {
+		if output, err := exec.Command("nft", "--json", "list", "ruleset").CombinedOutput(); err != nil {
+			t.Errorf("%v: %.300s", err, output)
+		}
+		return nil
+	})
 }

@@ -149,12 +149,14 @@ func (f family) addPublished(table dnat.Table, s *bpfpb.Service, backends []uint
 // masquerade makes the backends on other cells reply through this host to the clients of published ports and VIPs.
 func (f family) masquerade() {
 	leaving := f.Chain(f.table, "masquerade", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, beforeSNAT)
-	forwarded := slices.Concat(toTunnel, f.fromEntryPoint())
 	asOutsider := nft.SNAT(f.addr(clusternet.OutsiderVia(f.Subnet, f.ipv6)))
-	f.Rule(leaving, forwarded, f.fromPublic(), asOutsider)
-	f.Rule(leaving, forwarded, nft.HasPriority(clusternet.OutsiderPriority), asOutsider)
 	f.Rule(leaving, toTunnel, nft.Family(f.ipv6), nft.TCP, nft.HasPriority(clusternet.OutsiderPriority), asOutsider) // from the edge
-	f.Rule(leaving, forwarded, nft.SNAT(f.addr(clusternet.Gateway(f.Subnet))))
+	for _, fromEntryPoint := range f.fromEntryPoints() {
+		forwarded := slices.Concat(toTunnel, fromEntryPoint)
+		f.Rule(leaving, forwarded, f.fromPublic(), asOutsider)
+		f.Rule(leaving, forwarded, nft.HasPriority(clusternet.OutsiderPriority), asOutsider)
+		f.Rule(leaving, forwarded, nft.SNAT(f.addr(clusternet.Gateway(f.Subnet))))
+	}
 
 	// The tunnel carries only the cluster's addresses, so the backend's cell completes the translation.
 	var sources []uint32
@@ -185,16 +187,32 @@ func (f family) fromPublic() nft.Expr {
 	return match
 }
 
-// fromEntryPoint matches the connections that this host has translated from a published port or a VIP.
-// It lists the service addresses, because the host's own address may lie among them.
-func (f family) fromEntryPoint() nft.Expr {
-	var services []uint32
-	for _, s := range f.Services {
-		services = append(services, s.Address)
+// fromEntryPoints returns the matches for the connections that this host has translated from a published port or a VIP.
+func (f family) fromEntryPoints() []nft.Expr {
+	block := f.prefix(f.Range.Services())
+	translatedFrom := slices.Concat(nft.Translated, nft.Family(f.ipv6), nft.Expr{&expr.Ct{Key: expr.CtKeyDST, Register: 1}})
+	matches := []nft.Expr{slices.Concat(translatedFrom, nft.Not(nft.Within(block)))}
+
+	// The hosts' own network may lie among the service addresses. Each address gets a match, because nft crashes when it lists
+	// a lookup of this key in a set.
+	addresses := slices.Clone(f.HostAddresses)
+	for _, v := range f.Vips {
+		addresses = append(addresses, netip.MustParseAddr(v.Address))
+	}
+	for _, p := range f.Peers {
+		for _, text := range p.Addresses {
+			addresses = append(addresses, netip.MustParseAddr(text))
+		}
 	}
 
-	originalDestination := slices.Concat(nft.Family(f.ipv6), nft.Expr{&expr.Ct{Key: expr.CtKeyDST, Register: 1}})
-	return slices.Concat(nft.Translated, originalDestination, nft.Not(f.in("service_addresses", services)))
+	slices.SortFunc(addresses, netip.Addr.Compare)
+	for _, address := range slices.Compact(addresses) {
+		isService := func(s *bpfpb.Service) bool { return f.addr(s.Address) == address }
+		if block.Contains(address) && !slices.ContainsFunc(f.Services, isService) {
+			matches = append(matches, slices.Concat(translatedFrom, nft.Within(netip.PrefixFrom(address, address.BitLen()))))
+		}
+	}
+	return matches
 }
 
 // acceptOpenPorts lets edges, gateways and other hosts reach the ports that local instances offer to the outside.

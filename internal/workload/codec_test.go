@@ -299,6 +299,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s := full()
 		s.NoFailover, s.Deterministic, s.Capabilities = true, true, 1
 		s.ProxyProtocol = true
+		s.Journal = Journal{Name: "a", Tag: "b"}
 		s.RestartLimit, s.DiscardsOutput, s.Edition, s.Direct = 2, true, 1, true
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -93,6 +94,11 @@ func TestNameServerStartsBesideTheResolver(t *testing.T) {
 	s.publishPort53AsDockerDoes()
 	s.wantResolver(a)
 	s.refused(a.Namespace, "udp", at(a.Gateway, clusternet.ResolverPort))
+
+	// A move reads the host's firewall with nft.
+	if output, err := exec.Command("nft", "--json", "list", "ruleset").CombinedOutput(); err != nil && !errors.Is(err, exec.ErrNotFound) {
+		t.Errorf("nft cannot list the rules: %v: %.300s", err, output)
+	}
 }
 
 // During an upgrade, meshd still has the sockets on port 53 that the earlier runnerd has given it.

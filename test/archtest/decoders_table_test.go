@@ -188,6 +188,7 @@ var unfuzzed = map[string]string{
 	"cli/security readLedger":        "passes its input to encoding/json",
 	"cli/security verifyLedger":      "passes the files to package ledger, which is fuzzed",
 
+	"runnerd/hostpath saveIfChanged":          "only compares its own file",
 	"runnerd Supervisor.admittedBeforeReboot": "only compares its own file",
 	"internal/policyfile Read":                "returns the text unparsed, bounded",
 	"internal/policyfile Open":                "passes the text to the parser of the helper",

@@ -136,7 +136,7 @@ tty, stdin_open and attach:
   text: "has no effect: containers run detached; use `colloid exec` for a terminal"
 logging:
   result: announced
-  text: "has no effect: logs are rotated on each host and read with `colloid logs`"
+  text: "has no effect: only the drivers none and journald apply; logs are rotated on each host and read with `colloid logs`"
 develop:
   result: announced
   text: "has no effect: apply the file again after a change"
