@@ -273,6 +273,6 @@ func TestMoveTestsTheNetworkBeforeDockerStops(t *testing.T) {
 
 	h.asAdmin(`cd dns; sudo docker compose stop other
 		cd ../shop; colloid up --from-docker=shop --yes --wait
-		colloid exec -T web ping -c1 db
+		colloid exec -T web nc db 80 </dev/null
 		cd ../dns; sudo docker compose restart dns`)
 }
