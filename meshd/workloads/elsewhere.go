@@ -20,7 +20,8 @@ type runsElsewhere struct {
 
 // noteRunsElsewhere updates view.elsewhere. Each instance of a global service is a replica of its own.
 func (rc *reconciler) noteRunsElsewhere(view *workloadView) {
-	if view.spec == nil || !view.spec.KeepsFiles() || view.spec.EveryCell || view.spec.StoppedEveryCell {
+	keepsFiles := view.spec != nil && view.spec.KeepsFiles()
+	if !keepsFiles || view.spec.EveryCell || view.spec.StoppedEveryCell {
 		view.elsewhere = nil
 		return
 	}

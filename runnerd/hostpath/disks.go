@@ -60,7 +60,8 @@ func (f *Finder) checkDisk(r Request, source string) error {
 	isRecreated := err == nil && r.Spec.IsRecreatedSince(uint8(last.Uint("generation")), uint8(last.Uint("recreation")))
 
 	var missing error
-	isUncovered := before != "" && before != now && workload.IsWithin(before, now) && workload.IsWithin(source, before)
+	wasBelowMountPoint := before != "" && workload.IsWithin(source, before)
+	isUncovered := wasBelowMountPoint && before != now && workload.IsWithin(before, now)
 	if isUncovered && !isRecreated {
 		missing, now = &NotMounted{Path: r.Path, MountPoint: before}, before
 	}
