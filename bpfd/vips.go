@@ -67,7 +67,9 @@ func validTargets(desired []*bpfpb.Target) (valid []*bpfpb.Target) {
 
 func (a *admission) inClusterNetwork(address netip.Addr) bool {
 	number := clusternet.Number(address)
-	return a.routed(number) || a.Range.Services().Contains(address) || a.Range.IPv6.Contains(address)
+	isNeighbour := clusternet.AnyContains(a.underlay.Routes, address) && !a.taken[number]
+	isForServices := a.Range.Services().Contains(address) && !isNeighbour
+	return a.routed(number) || isForServices || a.Range.IPv6.Contains(address)
 }
 
 func (n *network) applyVIPs(refused map[netip.Addr]string) {
@@ -87,6 +89,9 @@ func (n *network) applyVIPs(refused map[netip.Addr]string) {
 		err = n.balancer.Apply(n.admitted, host)
 		if err != nil && err.Error() != fmt.Sprint(n.vipFailure) {
 			slog.Error("cannot forward VIPs", "error", err)
+		}
+		if err := n.balancer.ForgetFailure(); err != nil {
+			n.notices.Post("connections to a VIP still lead to removed instances: "+err.Error(), "Load the kernel module nf_conntrack_netlink.")
 		}
 	}
 

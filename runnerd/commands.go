@@ -131,7 +131,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		return nil // the instance has been removed meanwhile
 	}
 
-	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, routePorts: routePortsOf(m), runsOnce: m.RunsOnce}
+	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, ranElsewhere: m.RanElsewhereUnixSeconds, routePorts: routePortsOf(m), runsOnce: m.RunsOnce}
 	permit, err := s.admit(i, m)
 	if err == nil {
 		err = s.options.Process.Admit()
@@ -221,7 +221,7 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	}
 
 	// An unusable policy file admits nothing new, but must not keep the host's services down after a reboot.
-	if err := s.policyFile.Err(); err != nil && !admittedBeforeReboot(s.options.Directory, i) {
+	if err := s.policyFile.Err(); err != nil && !s.admittedBeforeReboot(i) {
 		return policy.Permit{}, err
 	}
 

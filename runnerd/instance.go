@@ -108,6 +108,9 @@ type instance struct {
 
 	files runFiles
 
+	ranElsewhere uint64 // see runnerpb.Start
+	leftLayer    string // see backend.Job
+
 	client *jobClient // see Supervisor.clientOf
 
 	moved bool // the host's address changed before the process was ready; see Supervisor.running
@@ -116,8 +119,8 @@ type instance struct {
 	hasWaited  bool // the current launch has reported a fetch or another wait
 	awaitsData bool // see backend.ErrAwaitsData
 
-	pathProblem string // why the current launch waits for a path of the host, or ""
-	hasRootPath bool   // see noteRootPaths
+	pathProblem error // why the current launch waits for a path of the host, or nil
+	hasRootPath bool  // see noteRootPaths
 
 	imageStartTime time.Duration // see oci.ImageStartTime
 }
@@ -161,6 +164,8 @@ func (i *instance) record() record.Record {
 	r.Set("runs_once", strconv.FormatBool(i.runsOnce))
 	r.SetUint("failures", uint64(i.failures))
 	r.SetUint("oom_kills", uint64(i.oomKills))
+	r.SetUint("ran_elsewhere", i.ranElsewhere)
+	r.Set("left_layer", i.leftLayer)
 	r.SetUint("edit", i.files.edit)
 	r.Set("takes_edits", strconv.FormatBool(i.files.takesEdits))
 	r.Set("rewrites_executables", strconv.FormatBool(i.files.rewritesExecutables))
@@ -188,6 +193,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 		delay: time.Duration(r.Int("delay")), next: time.Duration(r.Int("next")),
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
 		oomKills: uint32(r.Uint("oom_kills")), failures: uint32(r.Uint("failures")), runsOnce: r.Get("runs_once") == "true",
+		ranElsewhere: r.Uint("ran_elsewhere"), leftLayer: r.Get("left_layer"),
 		files: runFiles{edit: r.Uint("edit"), takesEdits: r.Get("takes_edits") == "true", isInDoubt: true},
 	}
 	i.files.rewritesExecutables, i.files.programs = r.Get("rewrites_executables") == "true", oldProgramsIn(r)

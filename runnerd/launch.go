@@ -81,9 +81,9 @@ func (s *Supervisor) launchNow(i *instance) {
 	job.Config.Journal = journalFields(s.policy, i)
 	job.Slots = s.launch
 	i.moved = false // it gets the current address
-	i.pathProblem, i.hasRootPath = "", false
+	i.pathProblem, i.hasRootPath = nil, false
 	job.Limits = cgroup.Limits{
-		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: i.spec.MemoryMiB, PIDs: i.spec.PidsMax,
+		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: memoryLimit(job), PIDs: i.spec.PidsMax,
 	}
 	epoch := i.epoch
 	ctx, cancel := context.WithCancel(context.Background())
@@ -95,6 +95,20 @@ func (s *Supervisor) launchNow(i *instance) {
 		defer close(over)
 		s.runLaunch(ctx, job, epoch, client)
 	})
+}
+
+// memoryLimit returns the limit of a job's cgroup in MiB, or 0. A container's files are in memory that the kernel cannot
+// reclaim, so they come on top of its own limit. Under Docker they would be on a disk.
+func memoryLimit(job *backend.Job) uint32 {
+	if job.Spec.MemoryMiB == 0 || job.Spec.Runtime != workload.RuntimeOCI {
+		return job.Spec.MemoryMiB
+	}
+
+	size := 0
+	for _, f := range job.Files {
+		size += len(f.Content)
+	}
+	return job.Spec.MemoryMiB + uint32(size>>20)
 }
 
 // runLaunch fetches a job's image, waits for its client and its volumes, and starts its process. client is nil unless the
@@ -141,7 +155,10 @@ func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int,
 	}
 
 	started, err := job.Run(ctx)
-	s.report(id, epoch, func(i *instance) { s.launched(i, started, err) })
+	s.report(id, epoch, func(i *instance) {
+		i.leftLayer = job.LeftLayer
+		s.launched(i, started, err)
+	})
 }
 
 // progressReporter returns a function that shows fetch progress as the instance's reason in status.
@@ -207,7 +224,7 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	return &backend.Job{
 		Files: files, Secrets: secretsOf(i.supplied), Backend: s.backends[i.spec.Runtime], Release: s.release,
 		ID: i.id, Key: i.key, Spec: i.spec, Permit: permit,
-		Groups: s.options.Groups, Group: i.group, Cell: i.cell, CheckCleanup: s.checkCleanup,
+		Groups: s.options.Groups, Group: i.group, Cell: i.cell, RanElsewhere: i.ranElsewhere, CheckCleanup: s.checkCleanup,
 		Config: shim.Config{
 			Directory: i.directory, LogRate: s.policy.LogRate, Environment: environment(i),
 			OOMScore: oomScore(i.spec, s.total.MemoryMiB), DiscardsOutput: i.spec.DiscardsOutput,
@@ -215,10 +232,16 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	}
 }
 
-// journalFields returns the fields of an instance's entries in the journal, or nil if the policy sends none there.
+// journalFields returns the fields of an instance's entries in the journal, or nil if neither the policy nor its spec
+// sends any there.
 // i is nil if the instance was forgotten while its killed shim was being replaced.
 func journalFields(p *policy.Policy, i *instance) []string {
-	if !p.Journal || i == nil {
+	if i == nil {
+		return nil
+	}
+
+	own := i.spec.Journal.Fields(i.id.Slot)
+	if !p.Journal && own == nil {
 		return nil
 	}
 
@@ -229,11 +252,11 @@ func journalFields(p *policy.Policy, i *instance) []string {
 		"COLLOID_WORKLOAD=" + name,
 		"COLLOID_REPLICA=" + strconv.Itoa(int(i.id.Slot)),
 	}
-	if i.spec != nil && i.spec.Project != "" {
+	if i.spec.Project != "" {
 		fields = append(fields, "COLLOID_PROJECT="+i.spec.Project)
 	}
 
-	return fields
+	return append(fields, own...)
 }
 
 // launched handles the result of a launch. A denial is final. Any other error counts as an exit, to which the restart

@@ -11,6 +11,7 @@ import (
 	"colloid.net/internal/background"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/idle"
+	"colloid.net/internal/notice"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -42,6 +43,8 @@ type Supervisor struct {
 	backends   map[workload.Runtime]backend.Backend
 	containers *oci.Backend
 
+	failures notice.Board // those that no instance or other alarm reports
+
 	writer   *background.Writer
 	cleanups *background.Cleanups
 	work     sync.WaitGroup // the other goroutines that change the host or its files
@@ -57,7 +60,8 @@ type Supervisor struct {
 	policyFile  *policyfile.File[*policy.Policy]
 	policy      *policy.Policy // the last valid one
 	instances   map[InstanceID]*instance
-	denials     []InstanceID // denied instances in the order they were denied
+	denials     []InstanceID          // denied instances in the order they were denied
+	admitted    map[InstanceID]string // the keys for admittedDirName, which are written in the background
 	gone        []*runnerpb.Instance
 	alarms      []api.Alarm // raised since runnerd started
 	trouble     []api.Alarm // about the background work
@@ -100,7 +104,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 		paths:   &hostpath.Finder{State: options.Directory, Settings: []string{options.PolicyFile, options.TrustPolicy, options.Credentials}},
 		options: options, calls: make(chan func(), 64), quit: make(chan struct{}),
 		stopped: make(chan struct{}), launch: make(chan struct{}, launchesAtOnce),
-		instances: map[InstanceID]*instance{}, diskFillers: diskFillers{},
+		instances: map[InstanceID]*instance{}, admitted: map[InstanceID]string{}, diskFillers: diskFillers{},
 	}
 
 	for _, name := range []string{"", instancesDirName, trashDirName} {
@@ -135,7 +139,6 @@ func Open(options Options) (_ *Supervisor, err error) {
 	s.reclaimOrphans()
 	module.Sweep(directory, options.Groups)
 	s.publisher.open(s)
-	s.retainNetworks()
 	if err := s.adoptAll(); err != nil {
 		s.closeResources()
 		return nil, err

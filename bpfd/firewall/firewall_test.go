@@ -3,9 +3,12 @@ package firewall
 import (
 	"errors"
 	"net"
+	"net/netip"
+	"os/exec"
 	"testing"
 	"time"
 
+	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
@@ -192,4 +195,47 @@ func TestSurvivorOfADeadPeersConnectionIsReset(t *testing.T) {
 	if !netnstest.Echoes(other) {
 		t.Error("the connection of another instance has ended")
 	}
+}
+
+// A provider's private network may lie in the block of service addresses.
+func TestNeighboursAmongTheServiceAddresses(t *testing.T) {
+	const hostAddress, neighbour, unassigned = "10.127.9.1", "10.127.9.7", "10.127.10.7"
+	c := newCell(t)
+	lan := c.host.Attach("private", neighbour, unassigned)
+	c.config.Neighbours = []netip.Prefix{netip.MustParsePrefix("10.127.9.0/24")}
+	c.config.HostAddresses = []netip.Addr{netip.MustParseAddr(hostAddress)}
+	c.update(func([]*bpfpb.Service) {})
+
+	c.app.Expect(localApp, neighbour+":80", neighbour+" from "+localApp)
+	c.app.Expect(localApp, unassigned+":80", netnstest.Dropped)
+
+	// runnerd translates a published port like this.
+	c.host.Do(func() error {
+		b := nft.NewBatch()
+		table := b.Table(nftables.TableFamilyIPv4, "published")
+		chain := b.Chain(table, "arriving", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, 0)
+		b.Rule(chain, nft.ToAddr(netip.MustParseAddr(hostAddress)), nft.Value(netip.MustParseAddr(localDB).AsSlice()...), nft.DNAT(false, 0))
+		_, err := b.Commit(nil)
+		return err
+	})
+	lan.Expect(neighbour, hostAddress+":80", localDB+" from "+neighbour)
+}
+
+// A move reads the host's firewall with nft, and so do administrators.
+func TestNftCanListTheRules(t *testing.T) {
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skip("needs the Debian package nftables")
+	}
+
+	c := newCell(t)
+	c.config.Neighbours = []netip.Prefix{netip.MustParsePrefix("10.127.9.0/24")}
+	c.config.HostAddresses = []netip.Addr{netip.MustParseAddr("10.127.9.1")}
+	c.update(func([]*bpfpb.Service) {})
+
+	c.host.Do(func() error {
+		if output, err := exec.Command("nft", "--json", "list", "ruleset").CombinedOutput(); err != nil {
+			t.Errorf("%v: %.300s", err, output)
+		}
+		return nil
+	})
 }

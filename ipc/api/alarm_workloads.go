@@ -15,8 +15,9 @@ var (
 		"Fix the cause that the alarm names. The host keeps trying.")
 
 	AlarmHostPathMissing = defineAlarm("host-path-missing",
-		"A container cannot start, because a directory or file that it mounts from the host is missing.",
-		"Mount the disk or the share. To start without the data, create the directory for the user and group 65534.")
+		"A container cannot start, because a directory or file that it mounts from the host is missing, or its disk is not mounted.",
+		"Mount the disk or the share. To start without the data, create the directory for the user and group 65534, "+
+			"and run `colloid up -d --force-recreate SERVICE`.")
 
 	AlarmImageCopies = defineAlarm("image-copies",
 		"An image that you have pushed is stored on too few running hosts.",
@@ -42,6 +43,10 @@ var (
 		"A restore was interrupted, so its project stays stopped.",
 		"Finish the restore with `colloid restore PROJECT --finish`, or undo it with `--abort`.")
 
+	AlarmRunnerDegraded = defineAlarm("runner-degraded",
+		"The daemon runnerd has failed at a task on a host, such as serving `colloid images` or collecting a container's output.",
+		"Follow the remedy in the alarm, which depends on the cause.")
+
 	AlarmShareUnavailable = defineAlarm("share-unavailable",
 		"A network share is not mounted on a host, or does not answer. Workloads that use the share cannot run on that host.",
 		"Mount the share, or remove the `share` line from that host's policy.")
@@ -61,6 +66,10 @@ var (
 	AlarmWorkloadFillingDisk = defineAlarm("workload-filling-disk",
 		"A container's files outside volumes leave a host short of disk space, or Colloid has stopped the container because of them.",
 		"Start the container if it is stopped, and delete those files. Mount a volume at the path where the container writes, or set `disk`.")
+
+	AlarmWorkloadLayerLeft = defineAlarm("workload-layer-left",
+		"A service has returned from another host. It has started from its image, because its files outside volumes had an older state.",
+		"If those files matter, copy them from the path that the alarm names, and mount a volume for them. The next update removes them.")
 
 	AlarmWorkloadLimit = defineAlarm("workload-limit",
 		"An instance has recently reached a resource limit, such as its number of processes.",

@@ -515,6 +515,7 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action ru
 		action.RoutePorts = sv.routePorts(view, l)
 		action.ResetBackoff = l.resetsBackoff
 		action.RunsOnce = sv.views.runsOnce(view)
+		action.RanElsewhere = view.elsewhere[l.slot].ran
 	}
 
 	return action, true

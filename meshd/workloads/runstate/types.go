@@ -126,6 +126,7 @@ type Action struct {
 	RoutePorts   []uint16 // for Start; see runnerpb.Start
 	ResetBackoff bool     // likewise
 	RunsOnce     bool     // likewise
+	RanElsewhere uint64   // likewise
 	StartsSoon   bool     // for Prepare; likewise
 }
 

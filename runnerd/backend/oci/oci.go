@@ -47,6 +47,8 @@ type Network interface {
 	// Resolver and ResolverSocket provide the sockets on which meshd serves DNS.
 	Resolver() (ranges []netip.Prefix, generation uint64)
 	ResolverSocket(ipv6, stream bool) (*os.File, error)
+	// Probe resolves a name of the cluster as a container would.
+	Probe(ctx context.Context, settings policy.Network) error
 	// Allow lets containers reach the host ports of process and Wasm workloads.
 	Allow(podnet.Access) error
 	// Publish replaces the ports that belong to workloads, and Publication returns them.
@@ -150,10 +152,16 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	}
 
 	layer := b.Kept.Layer(j.Key, j.ID.Slot, j.Spec)
-	isNew := layer == "" || !exists(filepath.Join(layer, fileCreated))
 	if err := b.Kept.take(j, base); err != nil {
 		return nil, err
 	}
+	if layer != "" {
+		if err := leaveIfOutdated(layer, j.RanElsewhere); err != nil {
+			return nil, fmt.Errorf("set the container's older files aside: %w", err)
+		}
+		j.LeftLayer = lastLeft(layer)
+	}
+	isNew := layer == "" || !exists(filepath.Join(layer, fileCreated))
 
 	// Set up the root and the network concurrently.
 	var lease podnet.Lease
