@@ -77,9 +77,11 @@ var layoutUsage = "where the first three hosts are: " + strings.Join(cluster.Lay
 func (h *hostsLab) up() *cobra.Command {
 	var count int
 	var packages, layoutName string
+	var imitatesUbuntu bool
 	command := &cobra.Command{Use: "up", Short: "Boot the hosts and leave them running", Args: cobra.NoArgs}
 	command.Flags().IntVar(&count, "hosts", 3, "number of hosts")
 	command.Flags().StringVar(&layoutName, "layout", "lan", layoutUsage)
+	command.Flags().BoolVar(&imitatesUbuntu, "ubuntu", false, "imitate rented Ubuntu servers with Docker")
 	command.Flags().StringVar(&packages, "packages", "",
 		`directory with the output of "make packages" (default: package the binaries, which needs the source tree)`)
 
@@ -97,12 +99,21 @@ func (h *hostsLab) up() *cobra.Command {
 		}
 
 		options := cluster.HostsOptions{Name: h.prefix(), Hosts: count, Layout: layout, Binaries: h.binaries, Detached: true}
+		if imitatesUbuntu {
+			options.Release = cluster.Ubuntu
+		}
+
 		hosts, err := cluster.StartHosts(command.Context(), options)
 		if err != nil {
 			return err
 		}
 		if err := hosts.ProvidePackages(command.Context(), packages); err != nil {
 			return errors.Join(err, hosts.Close())
+		}
+		if imitatesUbuntu {
+			if err := hosts.InstallCompose(command.Context(), cluster.NewestCompose()); err != nil {
+				return errors.Join(err, hosts.Close())
+			}
 		}
 
 		return printHosts(hosts)

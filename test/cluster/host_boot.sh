@@ -27,7 +27,11 @@ cd "$DIRECTORY/root"
 if [ ! -s etc/machine-id ]; then
 	echo "$NAME" >etc/hostname
 	printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$NAME" >etc/hosts
-	echo "nameserver $GATEWAY" >etc/resolv.conf
+	if [ -L etc/resolv.conf ]; then
+		printf '[Resolve]\nDNS=%s\n' "$GATEWAY" >etc/systemd/resolved.conf
+	else
+		echo "nameserver $GATEWAY" >etc/resolv.conf
+	fi
 	cp "$KEY" etc/ssh/laptop.pub
 	tr -d - </proc/sys/kernel/random/uuid >etc/machine-id
 

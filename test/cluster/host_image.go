@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -15,6 +16,18 @@ import (
 
 //go:embed host_image.sh
 var hostImageScript string
+
+//go:embed host_ubuntu.sh
+var hostUbuntuScript string
+
+// Ubuntu is a release for HostImageOf and HostsOptions. It imitates a current Ubuntu server with Docker, from the packages of Debian's
+// newest stable release; see host_ubuntu.sh.
+const Ubuntu = "ubuntu"
+
+var ubuntuPackages = []string{
+	"docker.io", "docker-cli", "docker-buildx", "iptables", "sudo-rs", "rust-coreutils", "systemd-resolved", "libpam-systemd", "needrestart",
+	"ufw", "cron",
+}
 
 // HostImage returns the path of the disk image from which hosts start. The first call builds it in the user's cache
 // directory, which takes about a minute and needs apt's sources. packages are the Debian packages to add.
@@ -24,11 +37,28 @@ func HostImage(ctx context.Context, packages ...string) (string, error) {
 
 // HostImageOf is like HostImage for the Debian release with a code name. "" means this machine's.
 func HostImageOf(ctx context.Context, release string, packages ...string) (string, error) {
+	if release == Ubuntu {
+		return ubuntuImage(ctx, packages)
+	}
+
 	added := strings.Join(packages, ",")
 	digest := sha256.Sum256([]byte(hostImageScript + added + release))
 	return cached("hosts", fmt.Sprintf("debian-%x.ext4", digest[:6]), func(image string) error {
 		build := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-euc", hostImageScript, "sh", image, added, release)
 		return runQuietly("build the hosts' disk image", build)
+	})
+}
+
+func ubuntuImage(ctx context.Context, packages []string) (string, error) {
+	debian, err := HostImageOf(ctx, "trixie", slices.Concat(ubuntuPackages, packages)...)
+	if err != nil {
+		return "", err
+	}
+
+	digest := sha256.Sum256([]byte(hostUbuntuScript + debian))
+	return cached("hosts", fmt.Sprintf("ubuntu-%x.ext4", digest[:6]), func(image string) error {
+		build := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-euc", hostUbuntuScript, "sh", image, debian)
+		return runQuietly("build the disk image that imitates Ubuntu", build)
 	})
 }
 

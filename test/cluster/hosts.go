@@ -25,7 +25,7 @@ type HostsOptions struct {
 	Hosts    int    // default 3
 	Binaries string // directory with the laptop's colloid
 	Layout   Layout // default: one LAN
-	// Release is the code name of the hosts' Debian. The default is this machine's.
+	// Release is the code name of the hosts' Debian, or Ubuntu. The default is this machine's.
 	Release string
 	// Packages are Debian packages that the hosts have besides the minimal system.
 	Packages []string
@@ -320,6 +320,24 @@ func (s *Hosts) ProvidePackages(ctx context.Context, directory string) error {
 	}
 
 	return os.Symlink(source, dist)
+}
+
+// NewestCompose returns the path at which .ci/install puts the newest Docker Compose.
+func NewestCompose() string {
+	cache, _ := os.UserCacheDir() // without one, the path does not exist
+	return filepath.Join(cache, "colloid/conda/docker-compose=5/bin/docker-compose")
+}
+
+// InstallCompose makes a program of this machine the plugin behind `docker compose` on all hosts.
+func (s *Hosts) InstallCompose(ctx context.Context, program string) error {
+	return s.Each(func(h *Host) error {
+		const script = `ssh "root@$1" "cd /usr/libexec/docker/cli-plugins && cat >docker-compose && chmod +x docker-compose" <"$2"`
+		result, err := s.Shell(ctx, script, h.Name, program)
+		if err == nil && result.Exit != 0 {
+			return fmt.Errorf("install Compose on %s: %s: run .ci/install .ci/packages-soak", h.Name, strings.TrimSpace(result.Errors))
+		}
+		return err
+	})
 }
 
 // Diagnose returns the last lines of Colloid's journal and its status on each running host.
