@@ -15,16 +15,22 @@ type LinkedData struct {
 // LinkedData finds those pairs among the directories of this machine.
 func (p *Project) LinkedData() (pairs []LinkedData) {
 	resolved := map[string]string{}
-	for _, source := range p.dataSources() {
+	sourcesOf := map[string][]string{} // by target
+	for _, source := range p.data().sources {
 		if target, err := filepath.EvalSymlinks(source); err == nil && !p.isOnHost(source) { // a missing one is no link
 			resolved[source] = target
+			sourcesOf[target] = append(sourcesOf[target], source)
 		}
 	}
 
 	for _, inner := range sorted(resolved) {
-		for _, outer := range sorted(resolved) {
-			isReported := resolved[inner] == resolved[outer] && inner < outer
-			if isReported || !isWithin(resolved[inner], resolved[outer]) {
+		var outers []string
+		for _, target := range lineage(resolved[inner]) {
+			outers = append(outers, sourcesOf[target]...)
+		}
+
+		for _, outer := range outers {
+			if isReported := resolved[inner] == resolved[outer] && inner < outer; isReported {
 				continue
 			}
 

@@ -21,10 +21,15 @@ const liveSuffix = "-live"
 
 // EmptyDirectories returns the sources that would be copies of a directory without files, and could be volumes instead.
 func (p *Project) EmptyDirectories() (sources []string) {
+	isSeen := map[string]bool{}
 	for _, m := range p.binds() {
-		isCopy := m.ReadOnly && !p.isOnHost(m.Source) && p.dataSourceOf(m.Source) == ""
-		isNewCopy := isCopy && !slices.Contains(sources, m.Source)
-		if isNewCopy && hasOnlyDirectories(m.Source) && p.canBeVolume(m.Source) {
+		if !m.ReadOnly || isSeen[m.Source] {
+			continue
+		}
+
+		isSeen[m.Source] = true
+		isCopy := !p.isOnHost(m.Source) && p.dataSourceOf(m.Source) == ""
+		if isCopy && hasOnlyDirectories(m.Source) && p.canBeVolume(m.Source) {
 			sources = append(sources, m.Source)
 		}
 	}
@@ -57,13 +62,16 @@ func (p *Project) canBeVolume(source string) bool {
 }
 
 // MakeLive turns some of the [Project.EmptyDirectories] into volumes. Call it before Convert.
-func (p *Project) MakeLive(sources []string) { p.live = append(p.live, sources...) }
+func (p *Project) MakeLive(sources []string) {
+	p.live = append(p.live, sources...)
+	p.knownData, p.partial = nil, nil
+}
 
 // KeepLive repeats an earlier MakeLive. wasLive reports whether a source has become the volume with a name, at a target.
 func (p *Project) KeepLive(wasLive func(source, volume, target string) bool) {
 	for _, m := range p.binds() {
 		if !slices.Contains(p.live, m.Source) && wasLive(m.Source, p.nameVolume(m.Source, liveSuffix), absolute("/", m.Target)) {
-			p.live = append(p.live, m.Source)
+			p.MakeLive([]string{m.Source})
 		}
 	}
 }

@@ -19,35 +19,16 @@ func (p *Project) IsWrittenAbsolute(source string) bool { return p.absolute[sour
 func (p *Project) Services() []string { return p.dependencyOrder() }
 
 // Depth returns the length of the longest chain of dependencies below a service.
-func (p *Project) Depth(service string) int {
-	depths := map[string]int{}
-	for _, name := range p.dependencyOrder() {
-		for dependency := range p.model.Services[name].DependsOn {
-			depths[name] = max(depths[name], depths[dependency]+1)
-		}
-	}
-	return depths[service]
-}
+func (p *Project) Depth(service string) int { return p.index.depths[service] }
 
 // ServiceOf returns the name of the enabled service that has a workload name, or "".
 func (p *Project) ServiceOf(name string) string {
-	for service := range p.model.Services {
-		if p.WorkloadName(service) == name {
-			return service
-		}
-	}
-	return ""
+	return p.model.Services[p.index.services[name]].Name
 }
 
 // BuildsImage reports whether an enabled service builds the image of the service that has a workload name.
 func (p *Project) BuildsImage(name string) bool {
-	image := p.imageOf(p.model.Services[p.ServiceOf(name)])
-	for _, s := range p.model.Services {
-		if s.Build != nil && p.imageOf(s) == image {
-			return true
-		}
-	}
-	return false
+	return p.index.built[p.imageOf(p.model.Services[p.ServiceOf(name)])]
 }
 
 // Scale overrides the number of a service's containers.

@@ -217,55 +217,70 @@ func (s *service) volume(m types.ServiceVolumeConfig, owner string) {
 // checkAnonymous refuses an anonymous volume whose generated name belongs to another volume, whose files it would share.
 func (s *service) checkAnonymous(name, target string) {
 	p := s.project
-	var names []string
-	for _, volume := range p.model.Volumes {
-		names = append(names, NativeName(volume.Name))
-	}
-	for _, source := range p.dataSources() {
-		names = append(names, p.volumeOf(source))
-	}
-
-	if slices.Contains(names, name) || slices.Contains(p.anonymous, name) {
+	if p.index.volumes[name] != "" || len(p.data().byVolume[name]) > 0 || p.anonymous[name] {
 		s.fail("volumes", "both %s and another volume become %s; mount a named volume there", target, name)
 	}
-	p.anonymous = append(p.anonymous, name)
+	p.anonymous[name] = true
 }
 
 // assignGroups puts services that share volumes, directly or through others, in one group. Data is stored by group, so
 // an existing group is kept. A new one is named after a volume, which lets a renamed service find its data.
 func assignGroups(services []*service, existing map[string]string) {
-	grouped := map[*service][]string{}
+	sets := volumeSets(services, existing)
 	for _, s := range services {
-		grouped[s] = s.groupedVolumes()
-	}
-
-	for _, s := range services {
-		volumes := slices.Clone(grouped[s])
-		groups := map[string]bool{}
-		for i := 0; i < len(volumes); i++ {
-			if group := existing[volumes[i]]; group != "" {
-				groups[group] = true
-			}
-
-			for _, other := range services {
-				for _, v := range grouped[other] {
-					if slices.Contains(grouped[other], volumes[i]) && !slices.Contains(volumes, v) {
-						volumes = append(volumes, v)
-					}
-				}
-			}
+		if len(s.volumes) == 0 {
+			continue
 		}
 
-		switch {
-		case len(s.volumes) == 0:
-		case len(groups) > 1 && s.native()["group"] == nil:
-			s.failToMerge(sorted(groups), volumes, services)
-		case len(groups) == 1:
-			s.put("volumes", "group", sorted(groups)...)
+		switch set := sets[s.volumes[0]]; {
+		case len(set.groups) > 1 && s.native()["group"] == nil:
+			s.failToMerge(sorted(set.groups), set.volumes, services)
+		case len(set.groups) == 1:
+			s.put("volumes", "group", sorted(set.groups)...)
 		default:
-			s.put("volumes", "group", slices.Min(volumes))
+			s.put("volumes", "group", set.volumes[0])
 		}
 	}
+}
+
+// volumeSet has the volumes that services tie together, and the groups that those are in already.
+type volumeSet struct {
+	volumes []string // the first has the lowest name
+	groups  map[string]bool
+}
+
+// volumeSets returns the set of each volume.
+func volumeSets(services []*service, existing map[string]string) map[string]*volumeSet {
+	tied := map[string][]string{}
+	for _, s := range services {
+		volumes := s.groupedVolumes()
+		for _, v := range volumes {
+			tied[volumes[0]] = append(tied[volumes[0]], v)
+			tied[v] = append(tied[v], volumes[0])
+		}
+	}
+
+	sets := map[string]*volumeSet{}
+	var join func(set *volumeSet, volume string)
+	join = func(set *volumeSet, volume string) {
+		if sets[volume] != nil {
+			return
+		}
+
+		sets[volume] = set
+		set.volumes = append(set.volumes, volume)
+		if group := existing[volume]; group != "" {
+			set.groups[group] = true
+		}
+		for _, other := range tied[volume] {
+			join(set, other)
+		}
+	}
+
+	for _, volume := range sorted(tied) {
+		join(&volumeSet{groups: map[string]bool{}}, volume)
+	}
+	return sets
 }
 
 // WritableFile is a single file that a service mounts without :ro, and that becomes a read-only copy.
@@ -331,52 +346,6 @@ func (p *Project) display(path string) string {
 	}
 }
 
-// binds returns the bind mounts of the services of all profiles.
-func (p *Project) binds() (mounts []types.ServiceVolumeConfig) {
-	for _, config := range p.model.AllServices() {
-		for _, m := range config.Volumes {
-			if m.Type == types.VolumeTypeBind {
-				m.Source = filepath.Clean(m.Source)
-				mounts = append(mounts, m)
-			}
-		}
-	}
-	return mounts
-}
-
-// dataSources returns, in order, the mounted paths that are to be replicated: those that the project names, and the local
-// directories to which a service writes.
-func (p *Project) dataSources() (sources []string) {
-	for _, m := range p.binds() {
-		if p.ruleOf(m.Source).meaning == meansReplicate || slices.Contains(p.live, m.Source) {
-			sources = append(sources, m.Source)
-		}
-		if m.ReadOnly || p.isOnHost(m.Source) || isWithin(p.model.WorkingDir, m.Source) {
-			continue
-		}
-
-		info, err := os.Stat(m.Source)
-		isNew := errors.Is(err, fs.ErrNotExist) && mayBeMissing(m)
-		if isNew || (err == nil && info.IsDir()) {
-			sources = append(sources, m.Source)
-		}
-	}
-
-	slices.Sort(sources)
-	return slices.Compact(sources)
-}
-
-// dataSourceOf returns the outermost data source at or above a path, or "". Mounts that overlap share that volume, and so see
-// each other's writes.
-func (p *Project) dataSourceOf(path string) string {
-	for _, source := range p.dataSources() {
-		if isWithin(path, source) && p.isOnHost(source) == p.isOnHost(path) {
-			return source
-		}
-	}
-	return ""
-}
-
 func isWithin(path, directory string) bool {
 	return workload.IsWithin(filepath.ToSlash(path), filepath.ToSlash(directory))
 }
@@ -399,16 +368,14 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 	p := s.project
 	top := p.dataSourceOf(m.Source)
 	name, source := p.volumeOf(top), p.display(top)
-	for _, other := range p.dataSources() {
-		if other != top && p.volumeOf(other) == name {
+	for _, other := range p.data().byVolume[name] {
+		if other != top {
 			return fmt.Errorf("both %s and %s become the volume %s; rename one", source, p.display(other), name)
 		}
 	}
 
-	for _, other := range sorted(p.model.Volumes) {
-		if NativeName(p.model.Volumes[other].Name) == name {
-			return fmt.Errorf("both %s and the volume %s become %s; rename one", source, other, name)
-		}
+	if other := p.index.volumes[name]; other != "" {
+		return fmt.Errorf("both %s and the volume %s become %s; rename one", source, other, name)
 	}
 
 	if s.GetScale() > 1 || s.Deploy.Mode == "global" {

@@ -57,7 +57,7 @@ func (p *Project) recordAbsolute(o *loader.Options) {
 
 // readRules reads the project's own x-colloid.
 func (p *Project) readRules() {
-	p.rules = nil
+	p.rules, p.knownData, p.partial = nil, nil, nil
 	settings := p.settings("project "+p.Name, p.model.Extensions)
 	for _, key := range sorted(settings) {
 		hosts, isMapping := settings[key].(map[string]any)

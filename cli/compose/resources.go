@@ -2,7 +2,6 @@ package compose
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
@@ -30,12 +29,13 @@ func (p *Project) Volumes() (all []Resource) {
 		declared[r.Name] = r
 	}
 
+	isListed := map[string]bool{}
 	for _, service := range sorted(p.model.Services) {
 		s := p.translatePartly(p.model.Services[service], p.files.WithoutConsent())
 		for _, name := range s.volumes {
-			r := cmp.Or(declared[name], Resource{Name: name})
-			if s.native()["group"] == nil && !slices.Contains(all, r) {
-				all = append(all, r)
+			if s.native()["group"] == nil && !isListed[name] {
+				isListed[name] = true
+				all = append(all, cmp.Or(declared[name], Resource{Name: name}))
 			}
 		}
 	}
@@ -52,11 +52,22 @@ func (p *Project) Networks() (all []Resource) {
 
 // translatePartly translates a service, and leaves out the keys that have problems.
 func (p *Project) translatePartly(config types.ServiceConfig, files *filetree.Project) *service {
-	scratch := &Project{Name: p.Name, Spelling: p.Spelling, Used: map[string]bool{}, model: p.model, files: files, absolute: p.absolute}
-	scratch.live = p.live
-	scratch.readRules()
+	scratch := func(files *filetree.Project) *Project {
+		return &Project{
+			Name: p.Name, Spelling: p.Spelling, Used: map[string]bool{}, model: p.model, index: p.index, files: files, absolute: p.absolute,
+			live: p.live, anonymous: map[string]bool{},
+		}
+	}
 
-	s := &service{ServiceConfig: config, project: scratch}
+	// All services share the rules and the data sources. Only Convert may report their problems.
+	if p.partial == nil {
+		p.partial = scratch(p.files)
+		p.partial.readRules()
+	}
+	own := scratch(files)
+	own.rules, own.entryPoints, own.knownData = p.partial.rules, p.partial.entryPoints, p.partial.data()
+
+	s := &service{ServiceConfig: config, project: own}
 	s.translate()
 	return s
 }
@@ -64,19 +75,24 @@ func (p *Project) translatePartly(config types.ServiceConfig, files *filetree.Pr
 // PartialService returns the service with a workload name, in any profile, as far as it can be converted. That shows which local files it
 // mounts, but must not be deployed. ok is false if there is no result.
 func (p *Project) PartialService(name string) (_ workload.Block, ok bool) {
-	for service, config := range p.model.AllServices() {
-		if p.WorkloadName(service) != name {
-			continue
-		}
-
-		s := p.translatePartly(config, p.files)
-		s.extend()
-		if blocks, err := workload.Parse(p.file, []byte(s.text())); err == nil {
-			s.markHostCopies(blocks[0])
-			return blocks[0], true
-		}
+	if !p.Defines(name) {
+		return workload.Block{}, false
 	}
-	return workload.Block{}, false
+
+	config, isEnabled := p.model.Services[p.index.services[name]]
+	if !isEnabled {
+		config = p.model.DisabledServices[p.index.services[name]]
+	}
+
+	s := p.translatePartly(config, p.files)
+	s.extend()
+	blocks, err := workload.Parse(p.file, []byte(s.text()))
+	if err != nil {
+		return workload.Block{}, false
+	}
+
+	s.markHostCopies(blocks[0])
+	return blocks[0], true
 }
 
 // SplitCommand splits a command line into words, as Compose does for `entrypoint`. The result is not nil.

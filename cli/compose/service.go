@@ -105,11 +105,8 @@ func (s *service) networks() {
 		}
 	}
 
-	for _, other := range sorted(model.Services) {
-		for _, link := range model.Services[other].Links {
-			alias, found := strings.CutPrefix(link, s.Name+":")
-			s.putIf(found, "links", "alias", strings.ToLower(alias))
-		}
+	for _, alias := range s.project.index.aliases[s.Name] {
+		s.put("links", "alias", strings.ToLower(alias))
 	}
 }
 
@@ -122,10 +119,7 @@ func (s *service) lifecycle() {
 	policy, attempts, _ := strings.Cut(cmp.Or(orZero(s.Deploy.RestartPolicy).Condition, s.Restart), ":")
 	policy = cmp.Or(map[string]string{"no": "never", "none": "never", "any": "always", "unless-stopped": "always"}[policy],
 		policy)
-	s.job = strings.HasSuffix(s.Deploy.Mode, "-job") || s.native()["schedule"] != nil
-	for _, other := range s.project.model.AllServices() {
-		s.job = s.job || other.DependsOn[s.Name].Condition == types.ServiceConditionCompletedSuccessfully
-	}
+	s.job = strings.HasSuffix(s.Deploy.Mode, "-job") || s.native()["schedule"] != nil || s.project.index.awaited[s.Name]
 
 	// As under Docker, a service that has finished stays stopped. Unlike there, one that fails is restarted.
 	if policy == "" && !s.job {
