@@ -1,7 +1,11 @@
 package clusterfile
 
 import (
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -147,4 +151,19 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("%s\nbecame\n%s", first, second)
 		}
 	})
+}
+
+func TestHugeFileIsRefusedWithoutBeingRead(t *testing.T) {
+	path := filepath.Join(t.TempDir(), DefaultName)
+	if err := errors.Join(os.WriteFile(path, nil, 0o644), os.Truncate(path, 64<<20)); err != nil {
+		t.Fatal(err)
+	}
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, err := Read(path)
+	runtime.ReadMemStats(&after)
+	if used := after.TotalAlloc - before.TotalAlloc; err == nil || !strings.Contains(err.Error(), "limit") || used > 16<<20 {
+		t.Errorf("after allocating %d bytes: %v", used, err)
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"colloid.net/internal/livedir"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Project decides which of this machine's files a project may use. Its configuration may be untrusted, so every
@@ -254,13 +255,24 @@ func FollowAlike(path string) (string, error) {
 	return target, nil
 }
 
-// ReadAlike reads the file that FollowAlike returns.
+// ReadAlike reads the configuration file that FollowAlike returns.
 func ReadAlike(path string) ([]byte, error) {
 	target, err := FollowAlike(path)
 	if err != nil {
 		return nil, err
 	}
-	return os.ReadFile(target)
+
+	file, err := os.Open(target)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	text, err := io.ReadAll(io.LimitReader(file, syntax.SourceSizeMax+1))
+	if len(text) > syntax.SourceSizeMax {
+		return nil, fmt.Errorf("%s is larger than the limit of %d bytes", path, syntax.SourceSizeMax)
+	}
+	return text, err
 }
 
 func (p *Project) checkPrivate(path string) error {
