@@ -401,6 +401,9 @@ func (d *daemon) report() []byte {
 				r.Error = fmt.Sprintf("%.1000s", err)
 				r.NeedsDNS = errors.As(err, new(certs.DNSError))
 			}
+			if stray, ok := errors.AsType[certs.StrayRecordError](err); ok {
+				r.StrayRecord = stray.Address.String()
+			}
 		}
 		report.Routes[route.Name()] = r
 	}

@@ -113,7 +113,7 @@ func proxyObstacle(status *api.Status, w *api.WorkloadStatus) obstacle {
 }
 
 // retryCertificates asks the edges to repeat the orders that had failed before this command, and reports whether it did. The
-// operator has probably removed the cause, and the next attempt could otherwise be an hour away.
+// operator has probably removed the cause, and the next attempt could otherwise be a day away.
 func (w *waiter) retryCertificates(status *api.Status) (hasAsked bool) {
 	if status.Ingress == nil {
 		return false

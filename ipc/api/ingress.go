@@ -206,6 +206,8 @@ type RouteReport struct {
 	Error   string            `json:"error,omitempty"`  // error from the last attempt to get a certificate
 	// NeedsDNS is set if that attempt failed because the CA found no address for the host.
 	NeedsDNS bool `json:"needs_dns,omitempty"`
+	// StrayRecord is an AAAA record of the host that belongs to no known edge, and may have made that attempt fail.
+	StrayRecord string `json:"stray_record,omitempty"`
 	// Retried is the latest Route.Retry that Error answers. IsRetrying is set in a status while there is a later one.
 	Retried    time.Time `json:"retried,omitzero"`
 	IsRetrying bool      `json:"retrying,omitempty"`

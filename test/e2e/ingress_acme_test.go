@@ -49,7 +49,7 @@ func startPebble(t *testing.T, c *cluster.Cluster, address, site netip.Addr, sec
 		"key":  string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})),
 		"pebble.json": `{"pebble": {"listenAddress": "$IP:14000", "certificate": "cert", "privateKey": "key", "httpPort": 80,
 			"keyAlgorithm": "ecdsa", "domainBlocklist": ["blocked.test"], "profiles": {"default": {"validityPeriod": $SECONDS}}}}`,
-		"test.zone":      "@ 1 SOA ns ops 1 1 1 1 1\n@ 1 NS ns\nns 1 A $IP\nshop 1 A $SITE\n",
+		"test.zone":      "@ 1 SOA ns ops 1 1 1 1 1\n@ 1 NS ns\nns 1 A $IP\nshop 1 A $SITE\nstray 1 A $SITE\nstray 1 AAAA 2001:db8::7\n",
 		"apps.test.zone": "@ 1 SOA ns.test. ops 1 1 1 1 1\n@ 1 NS ns.test.\n",
 		"knot.conf": "server:\n  rundir: $DIR\n  listen: $IP@53\ndatabase:\n  storage: $DIR\n" +
 			"key:\n  - id: acme\n    algorithm: hmac-sha256\n    secret: $SECRET\n" +

@@ -85,7 +85,7 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 	}
 
 	var failures []string
-	lacksAddress := false
+	var httpProblem string // the type of the CA's objection to HTTP-01
 	for _, ca := range []*certmagic.ACMEIssuer{i.http, i.dns} {
 		needsDNS := ca == i.http && isWildcard(host)
 		lacksZone := ca == i.dns && i.zones.ZoneOf(host) == ""
@@ -100,7 +100,9 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 
 		if problem, ok := errors.AsType[acme.Problem](err); ok { // report the CA's own message
 			err = fmt.Errorf("%s (%s)", problem.Detail, problem.Type)
-			lacksAddress = ca == i.http && problem.Type == acme.ProblemTypeDNS
+			if ca == i.http {
+				httpProblem = problem.Type
+			}
 		} else if unreachable, ok := errors.AsType[*url.Error](err); ok {
 			err = fmt.Errorf("cannot reach the CA: %w", unreachable)
 		}
@@ -108,11 +110,14 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 		failures = append(failures, err.Error())
 	}
 
+	message := strings.Join(slices.Compact(failures), "; with DNS-01: ")
 	switch {
-	case lacksAddress && len(failures) == 1:
-		return nil, DNSError(failures[0])
+	case httpProblem == acme.ProblemTypeDNS && failures[0] == message:
+		return nil, DNSError(message)
+	case httpProblem == acme.ProblemTypeConnection || httpProblem == acme.ProblemTypeUnauthorized:
+		return nil, missedError(message)
 	case failures != nil:
-		return nil, errors.New(strings.Join(slices.Compact(failures), "; with DNS-01: "))
+		return nil, errors.New(message)
 	case isWildcard(host):
 		return nil, errors.New("a wildcard needs dns_provider and its dns_zone; add them with `colloid cluster policy add edged`, " +
 			"or use tls=local")

@@ -33,6 +33,8 @@ const (
 	orderTimeout = 5 * time.Minute
 	// The backoff leaves a part of failureRate for the attempts that an operator asks for.
 	backoffMin, backoffFactor, backoffMax = 15 * time.Second, 4, time.Hour
+	// Let's Encrypt pauses a name whose validations keep failing, but it forgives one failure each day.
+	quickAttempts, slowBackoff = 24, 24 * time.Hour
 )
 
 // failureRate is Let's Encrypt's limit on the failed validations of one host by one account.
@@ -46,6 +48,7 @@ const caHost = ""
 type order struct {
 	since, retry time.Time
 	backoff      time.Duration
+	attempts     int
 	running      bool
 	err          error
 	failures     ratelimit.Bucket // at failureRate
@@ -104,7 +107,7 @@ func (m *Manager) Configure(p edge.Policy, config api.EdgeConfig) (merge bool) {
 	if reconfigured || !config.Renew.Equal(m.config.Renew) || !config.RenewCA.Equal(m.config.RenewCA) {
 		m.changed = true
 		for _, o := range m.orders {
-			o.retry, o.backoff, o.failures = time.Time{}, 0, 0
+			o.retry, o.backoff, o.attempts, o.failures = time.Time{}, 0, 0, 0
 		}
 	}
 
@@ -260,6 +263,7 @@ func (m *Manager) obtain(ctx context.Context, issuer *issuer, host string, o *or
 
 	s, err := issuer.issue(ctx, host)
 	if err != nil {
+		err = m.blameRecord(ctx, host, err)
 		slog.Error("cannot get a certificate", "host", host, "error", err)
 	} else {
 		slog.Info("got a certificate", "host", cmp.Or(host, "local CA"), "expires", s.expires())
@@ -272,6 +276,11 @@ func (m *Manager) obtain(ctx context.Context, issuer *issuer, host string, o *or
 
 	// The backoff also follows a success, in case a wrong clock makes the new certificate due at once.
 	o.backoff = min(max(backoffMin, o.backoff*backoffFactor), backoffMax)
+	o.attempts++
+	if o.attempts >= quickAttempts {
+		o.backoff = slowBackoff
+	}
+
 	o.running, o.err, o.retry = false, err, time.Now().Add(o.backoff)
 	o.answered = o.asked
 

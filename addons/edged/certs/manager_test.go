@@ -102,3 +102,28 @@ func TestOperatorCanRetryWithinTheLimitOfTheCA(t *testing.T) {
 		}
 	})
 }
+
+func TestOrdersThatKeepFailingSlowToOneADay(t *testing.T) {
+	m := manager(t, api.EdgeConfig{Routes: []api.Route{{Host: "*.a.test", TLS: "acme"}}})
+
+	synctest.Test(t, func(t *testing.T) {
+		attempts := func(days int) (count int) {
+			for range days * 24 * 6 {
+				time.Sleep(10 * time.Minute)
+				m.Maintain(t.Context())
+				synctest.Wait()
+				if o := m.orders["*.a.test"]; time.Until(o.retry) == o.backoff {
+					count++
+				}
+			}
+			return count
+		}
+
+		if n := attempts(1); n < 20 {
+			t.Errorf("the first day has only %d attempts", n)
+		}
+		if n := attempts(49); n != 49 {
+			t.Errorf("the next 49 days have %d attempts", n)
+		}
+	})
+}

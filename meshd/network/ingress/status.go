@@ -82,6 +82,7 @@ func (c *Controller) encodeReport() map[string][]byte {
 		}
 		if !report.Expires.IsZero() || report.Error != "" {
 			certificate := api.RouteReport{Expires: report.Expires, Error: report.Error, NeedsDNS: report.NeedsDNS, Retried: report.Retried}
+			certificate.StrayRecord = fmt.Sprintf("%.45s", report.StrayRecord)
 			values[c.subject(certificatePrefix, route.Host)] = encodeTruncating(&certificate, &certificate.Error)
 		}
 	}
@@ -274,8 +275,13 @@ func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise f
 		if report.Expires.Sub(c.host.Wall()) < expiryMargin {
 			severity = api.Critical
 		}
+
+		hint := "Fix that cause."
+		if report.StrayRecord != "" {
+			hint = "Remove the AAAA record " + report.StrayRecord + " of " + route.Host + ", unless it leads to one of your hosts."
+		}
 		raise(api.AlarmRouteCertificate.New(severity, "cannot get a certificate for "+route.Host+": "+report.Error,
-			"Fix that cause. Colloid keeps trying to get the certificate.").ForRoute(route.Host).Affecting(c.keyOf(route)))
+			hint+" Colloid keeps trying. To try at once, run `colloid up --wait`.").ForRoute(route.Host).Affecting(c.keyOf(route)))
 	}
 
 	if slices.ContainsFunc(route.Endpoints, func(e api.RouteEndpoint) bool {
