@@ -30,6 +30,7 @@ contents:
   - {dst: /etc/colloid, type: dir}
   - {src: root/etc/colloid/*, dst: /etc/colloid/, type: config|noreplace}
   - {src: root/etc/apparmor.d/*, dst: /etc/apparmor.d/, type: config|noreplace}
+  - {src: root/etc/needrestart/conf.d/*, dst: /etc/needrestart/conf.d/, type: config|noreplace}
   - {src: root/usr/share/colloid, dst: /usr/share/colloid, type: tree}
   - {src: root/usr/share/doc/colloid, dst: /usr/share/doc/colloid, type: tree}
   - {src: root/usr/share/man/man1/*, dst: /usr/share/man/man1/}
