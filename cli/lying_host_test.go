@@ -123,7 +123,7 @@ var otherCommands = strings.Split("backups ls,backups now,backups verify,cells a
 	"cluster witness rm,cluster witness set,cluster witness test,"+
 	"moved link,moved ls,moved rm,moved unlink,moved update,"+
 	"as-root,edits tick,"+ // they use only the local cell; see TestSenderSignsNothingThatTheDaemonHasMadeUp
-	"volumes attach,volumes detach,volumes fill,volumes history,volumes ls,volumes promote,"+
+	"volumes attach,volumes await-boot,volumes detach,volumes fill,volumes history,volumes ls,volumes promote,"+
 	"build,config,ls,stats,volumes scrub,volumes snapshot,wasm invoke", ",")
 
 func TestEveryCommandIsClassifiedBySigning(t *testing.T) {

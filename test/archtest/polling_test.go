@@ -17,6 +17,7 @@ var pollers = map[string]string{
 	"cli/workloads/events.go":          "a display that refreshes",
 	"cli/provision/machine.go":         "a host that is being installed or restarted",
 	"cli/docker/link/automatic.go":     "a daemon that has yet to start",
+	"cli/live/boot.go":                 "mounts, and a daemon that has yet to start",
 	"cli/deploy/hold.go":               "a heartbeat",
 	"cli/volumes/pass.go":              "a heartbeat",
 	"cli/security/audit.go":            "a file",
