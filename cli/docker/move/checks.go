@@ -25,6 +25,7 @@ var checks = []planCheck{
 	(*Move).checkData,
 	(*Move).checkPolicy,
 	(*Move).checkRoot,
+	(*Move).checkSudo,
 	(*Move).checkDirectories,
 	(*Move).checkEdge,
 	(*Move).checkUnits,
