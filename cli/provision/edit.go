@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -232,8 +233,12 @@ func (f *file) differences() []string {
 
 // writeScript replaces the file $1 with standard input, if the old content has the digest $2 and the new content the
 // digest $3. A new file gets the mode $4, and an existing one keeps its mode and owner. With $5 set to "check", the
-// script only validates the new content. Helpers and systemd never see a partial file. If $6 names a group, only
-// root and that group can read the file.
+// script only validates the new content. Helpers and systemd never see a partial file.
+//
+// If $6 names a helper's group, only root and that helper can read the file. Without the package there is no such group, and the helper
+// runs as the owner of its directory $7. In a cell that root has not started, that is the user.
+//
+// Without -d, the sync of uutils flushes every file system. A directory is synced in full either way.
 const writeScript = `
 new=$(mktemp "$1.XXXXXX")
 trap 'rm -f "$new"' EXIT
@@ -241,13 +246,18 @@ digest() { if [ -e "$1" ]; then cat "$1"; fi | sha256sum | cut -c -64; }
 cat >"$new"
 [ "$(digest "$new")" = "$3" ] || { echo "the transfer was interrupted" >&2; exit 1; }
 if [ -e "$1" ]; then chown --reference="$1" "$new"; chmod --reference="$1" "$new"; else chmod "$4" "$new"; fi
-if [ -n "$6" ]; then chgrp "$6" "$new"; chmod 640 "$new"; fi
+if [ -n "$6" ] && [ "$(id -u)" != 0 ]; then
+	chmod 600 "$new"
+elif [ -n "$6" ]; then
+	chgrp "$6" "$new" 2>/dev/null || chgrp "$(stat -c %g "$7")" "$new"
+	chmod 640 "$new"
+fi
 case $1 in *.policy) colloid cluster policy check "$new" >/dev/null ;; *.credentials) chmod o= "$new" ;; esac
 [ "$(digest "$1")" = "$2" ] || { echo "the file was changed meanwhile: repeat the command" >&2; exit 1; }
 [ "$5" != check ] || exit 0
-sync "$new"
+sync -d "$new"
 mv "$new" "$1"
-sync "${1%/*}"
+sync -d "${1%/*}"
 `
 
 // check validates the new content with the helper's own parser.
@@ -274,7 +284,8 @@ func (f *file) send(ctx context.Context, action string) error {
 		group = "colloid-" + f.policy()
 	}
 
-	_, err := f.machine.run(ctx, strings.NewReader(f.text), writeScript, f.path(), digest(f.old), digest(f.text), mode, action, group)
+	state := path.Join(cmp.Or(f.machine.stateDirectory, paths.SystemDirectory), f.policy())
+	_, err := f.machine.run(ctx, strings.NewReader(f.text), writeScript, f.path(), digest(f.old), digest(f.text), mode, action, group, state)
 	if err != nil {
 		return f.sendError(action, cmp.Or(ctx.Err(), errors.New(f.withoutTemporaryName(f.hideSecrets(err.Error())))))
 	}

@@ -229,7 +229,11 @@ func (h *plannedHost) provideRestic(ctx context.Context) error {
 
 	h.say("installing restic")
 	if _, err := h.run(ctx, nil, resticScript); err != nil {
-		return h.failure("install restic", fmt.Errorf("%w\n  Install it by hand, and repeat the command.", err))
+		remedy := "Install it by hand, and repeat the command."
+		if h.facts["format"] == "rpm" {
+			remedy += "\n  On RHEL and its relatives, restic is in EPEL. On AlmaLinux and Rocky Linux, `dnf install epel-release` adds that repository."
+		}
+		return h.failure("install restic", fmt.Errorf("%w\n  %s", err, remedy))
 	}
 
 	if h.release != nil { // it has no parser yet

@@ -33,6 +33,7 @@ type machine struct {
 
 	// These are set only for a local cell that runs without the packages.
 	configDirectory string
+	stateDirectory  string
 	wrapper         []string // runs the scripts, in place of sudo
 }
 
@@ -64,6 +65,7 @@ if grep -qsE '^ *[0-9]+: [0-9A-F]+:(0050|01BB) [0-9A-F:]+ 0A ' /proc/net/tcp /pr
 if grep -qsE '^ *[0-9]+: [0-9A-F]+:3085 ' /proc/net/udp /proc/net/udp6 && ! grep -qs '^ *bind' /etc/colloid/colloid.conf; then
 	echo mesh_port=taken
 fi
+echo "mesh_bind=$(sed -n 's/^ *bind  *\([^ #]*\).*/\1/p' /etc/colloid/colloid.conf 2>/dev/null)"
 for directory in /usr /var/lib /var/lib/colloid; do
 	echo "free_kib$directory=$(df -Pk $directory 2>/dev/null | awk 'NR == 2 { print $4 }')"
 	echo "mode$directory=$(findmnt -nfo OPTIONS -T $directory 2>/dev/null | cut -d, -f1)"

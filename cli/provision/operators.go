@@ -380,7 +380,8 @@ func (t Team) CheckOperatorLines(ctx context.Context, removed trust.Operator) er
 // readRunnerPolicies returns the text of each runnerd.policy that it can read, by host. Without a context, that is only this host's.
 func readRunnerPolicies(ctx context.Context, a *client.App) (policies map[string]string, isComplete bool) {
 	if target, _ := a.Target(); target == nil {
-		text, err := os.ReadFile(localPolicyPath(a, "runnerd"))
+		path, _ := localPolicyPath(a, "runnerd")
+		text, err := os.ReadFile(path)
 		isRead := err == nil || errors.Is(err, fs.ErrNotExist)
 		return map[string]string{"this host": string(text)}, isRead && isOnlyHost(a)
 	}

@@ -278,7 +278,7 @@ func (h *plannedHost) differences() []string {
 	}
 	if h.entry.Cell == "" {
 		lines = append(lines, "make this host a member of the cluster")
-		lines = append(lines, h.exposed...)
+		lines = slices.Concat(lines, h.describePorts(), h.exposed)
 	}
 	for _, key := range h.adopted {
 		lines = append(lines, "sign its workload "+key+", which already runs on the host")

@@ -21,7 +21,7 @@ func (e *policyEdit) editLocalCell(ctx context.Context, a *client.App, isForAll 
 			"  Run it on that host, and name no host. Or create a context with `colloid context set`.")
 	}
 
-	path := localPolicyPath(a, e.policy)
+	path, state := localPolicyPath(a, e.policy)
 	if path == "" {
 		return exit.Errorf(exit.Usage, "cannot tell which file this cell's %s reads\n  %s", e.policy, e.byHand(fileNameOf(e.policy)))
 	}
@@ -29,7 +29,7 @@ func (e *policyEdit) editLocalCell(ctx context.Context, a *client.App, isForAll 
 		return exit.Errorf(exit.Usage, "this cell was started with a policy file of its own\n  %s", e.byHand(path))
 	}
 
-	isWritten, err := e.editLocalFile(ctx, a, path)
+	isWritten, err := e.editLocalFile(ctx, a, path, state)
 	if errors.Is(err, os.ErrPermission) {
 		return exit.Errorf(exit.Failed, "you may not change %s\n  Repeat the command with sudo. %s", path, e.byHand(path))
 	}
@@ -39,8 +39,9 @@ func (e *policyEdit) editLocalCell(ctx context.Context, a *client.App, isForAll 
 	return err
 }
 
-// localPolicyPath returns the file that a helper of the selected cell reads, or "" if only the cell's socket is known.
-func localPolicyPath(a *client.App, helper string) string {
+// localPolicyPath returns the file that a helper of the selected cell reads, and that cell's directory. The path is "" if only the
+// cell's socket is known.
+func localPolicyPath(a *client.App, helper string) (path, state string) {
 	for _, socket := range a.SocketPaths() {
 		if _, err := os.Lstat(socket); errors.Is(err, os.ErrNotExist) {
 			continue
@@ -51,18 +52,18 @@ func localPolicyPath(a *client.App, helper string) string {
 				continue
 			}
 			if root == paths.SystemDirectory && client.ServiceInstalled() {
-				return paths.SystemConfigDirectory + "/" + fileNameOf(helper)
+				return paths.SystemConfigDirectory + "/" + fileNameOf(helper), root
 			}
 
 			path, _ := os.Readlink(filepath.Join(root, paths.PolicyLinks, helper)) // missing if the cell lacks that helper
-			return path
+			return path, root
 		}
 		break
 	}
-	return ""
+	return "", ""
 }
 
-func (e *policyEdit) editLocalFile(ctx context.Context, a *client.App, path string) (isWritten bool, err error) {
+func (e *policyEdit) editLocalFile(ctx context.Context, a *client.App, path, state string) (isWritten bool, err error) {
 	if err := checkWritable(filepath.Dir(path)); err != nil {
 		return false, err
 	}
@@ -74,7 +75,7 @@ func (e *policyEdit) editLocalFile(ctx context.Context, a *client.App, path stri
 
 	// The host's scripts call colloid, which may not be installed.
 	here := ssh.Destination{Host: "localhost"}
-	m := &machine{app: a, destination: here, login: here.Locally().Share(), configDirectory: filepath.Dir(path)}
+	m := &machine{app: a, destination: here, login: here.Locally().Share(), configDirectory: filepath.Dir(path), stateDirectory: state}
 	m.wrapper = []string{"env", "PATH=" + filepath.Dir(program) + ":" + a.Variable("PATH")}
 
 	f, err := m.open(ctx, filepath.Base(path))

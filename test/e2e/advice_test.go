@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 
+	"colloid.net/cli/client/paths"
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
@@ -39,6 +41,33 @@ func TestAdvisedPolicyCommandWorksWithoutAContext(t *testing.T) {
 	}
 
 	n.service(n.Cells[0], "low", 1)
+}
+
+// After `make install`, the helpers have no accounts.
+func TestPolicyWithSecretsNeedsNoPackage(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 1, Helpers: []string{"notifyd"}}, nil)
+	cell := n.Cells[0]
+
+	command := exec.Command(n.Program("colloid"), "cluster", "policy", "add", "notifyd", "webhook json http://127.0.0.1:1/hunter2")
+	command.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "COLLOID_DIR=" + cell.Directory}
+	if output, err := command.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, output)
+	}
+
+	// The helper can read the file, and other users cannot.
+	n.eventually("notifyd to load its policy", func() error {
+		journal, err := os.ReadFile(filepath.Join(cell.Directory, "notifyd", "audit.log"))
+		if !strings.Contains(string(journal), "loaded") {
+			return fmt.Errorf("the journal has %q: %v", journal, err)
+		}
+		return nil
+	})
+	info, err := os.Stat(filepath.Join(cell.Directory, paths.PolicyLinks, "notifyd"))
+	if err != nil || info.Mode().Perm() != 0o640 {
+		t.Errorf("the policy is %v: %v", info, err)
+	}
 }
 
 // Docker Compose would delete the named volume, and keep the directory. Here both are in one group.

@@ -12,3 +12,6 @@ func uninterruptible(program string, arguments []string) *exec.Cmd {
 	command.SysProcAttr = &syscall.SysProcAttr{CreationFlags: syscall.CREATE_NEW_PROCESS_GROUP}
 	return command
 }
+
+// putInBackground does nothing, because Windows is never a host.
+func putInBackground(*exec.Cmd) {}

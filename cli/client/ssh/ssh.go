@@ -54,6 +54,7 @@ func (d Destination) command(moreOptions, words []string) (*exec.Cmd, error) {
 	if d.isLocal {
 		// As over SSH, the command gets neither the operator's variables nor the working directory.
 		command := uninterruptible(words[0], words[1:])
+		putInBackground(command)
 		command.Dir = "/"
 		command.Env = []string{"PATH=" + localPath, "HOME=" + os.Getenv("HOME")}
 		return command, nil
