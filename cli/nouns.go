@@ -100,7 +100,7 @@ func clusterCommand(a *client.App) *cobra.Command {
 		policy,
 		provision.WitnessCommand(a),
 		security.ControlCommand(a),
-		security.AuditCommand(a),
+		security.AuditCommand(a, provision.HostShells(a)),
 		host.MetricsCommand(a),
 		workloads.ExportCommand(a),
 	)

@@ -25,7 +25,8 @@ func chooseFreshness(a *client.App, command *cobra.Command, arguments []string) 
 func checkScope(a *client.App, command *cobra.Command) error {
 	name := command.CommandPath()
 	scope := client.PropertiesOf(command).Scope
-	if scope == client.ScopeHost {
+	isForAll, _ := command.Flags().GetBool(client.AllHostsFlag) // most commands lack the flag
+	if scope == client.ScopeHost && !isForAll {
 		namesCluster := a.Context != "" && a.Context != client.LocalContext
 		if a.SSH != "" || namesCluster {
 			return exit.Errorf(exit.Usage, "`%s` acts on the machine that it runs on\n  Use `%s`.",

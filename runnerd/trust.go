@@ -1,10 +1,10 @@
 package runnerd
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/trust"
@@ -75,9 +75,11 @@ func (v *verifier) add(from *session, raw []byte) {
 	changed, err := v.trustStore.Add(s)
 	refused := err != nil && s.Subject != trust.SubjectRoot
 	if changed || refused {
-		operator, _ := v.trustStore.Operator(s.Signer)
-		name := cmp.Or(operator.Name, "key")
-		from.Audit(fmt.Sprintf("statement %q revision %d by %s %.16s", s.Subject, s.Revision, name, s.Signer), err)
+		kind := "statement"
+		if len(s.Value) == 0 && (s.IsWorkload() || strings.HasPrefix(s.Subject, "cell.")) {
+			kind = "deletion of"
+		}
+		from.Audit(fmt.Sprintf("%s %q revision %d by %s %.16s", kind, s.Subject, s.Revision, v.trustStore.SignerOf(s), s.Signer), err)
 	}
 
 	v.dirty = v.dirty || changed

@@ -48,3 +48,6 @@ func PropertiesOf(command *cobra.Command) (p Properties) {
 	_ = json.Unmarshal([]byte(command.Annotations[propertiesAnnotation]), &p) // it fails only if there are none
 	return p
 }
+
+// AllHostsFlag makes a command of ScopeHost act on every host of the selected context.
+const AllHostsFlag = "all-hosts"

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -98,8 +99,8 @@ To remove a host that is still running, run "colloid cells leave" on it instead.
 comes back; "colloid cells revoke" prevents that.`,
 		Example: "  colloid cells forget node3",
 		Args:    cobra.ExactArgs(1),
-		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.With(func(s *client.Session) error { return forgetCell(a, s, arguments[0], yes) })
+		RunE: func(command *cobra.Command, arguments []string) error {
+			return a.With(func(s *client.Session) error { return forgetCell(command.Context(), a, s, arguments[0], yes) })
 		},
 	}
 
@@ -107,7 +108,7 @@ comes back; "colloid cells revoke" prevents that.`,
 	return command
 }
 
-func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
+func forgetCell(ctx context.Context, a *client.App, s *client.Session, name string, yes bool) error {
 	id, err := s.ResolveCell(name)
 	if err != nil {
 		return err
@@ -141,6 +142,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 		return err
 	}
 
+	keys := security.LinkKeysOf(s, status.Status(), cell.ID)
 	if err := s.Forget(cell.ID); err != nil {
 		return err
 	}
@@ -148,6 +150,8 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 	a.Data("%s forgotten", cell.ID)
 	a.Result.Add(client.KindCell, cell.ID, "forgotten")
 	volumes.NoteDeparture(a, status.Status(), cell.ID)
+
+	defer keys.Remove(ctx, a)
 	return a.DropCells(status.Cell.Cluster, []string{cell.ID}, client.CellsLeft)
 }
 

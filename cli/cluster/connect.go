@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/security"
 	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
 )
@@ -83,18 +84,21 @@ const (
 // leaveSlack is added to the drain timeout to cover the stop grace period.
 const leaveSlack = 30 * time.Second
 
-// leaveAndDrop is like leaveCluster, but also removes a remote host from the operator's contexts.
+// leaveAndDrop is like leaveCluster, but also removes the key of the host's link, and a remote host from the operator's contexts.
 func leaveAndDrop(ctx context.Context, a *client.App, s *client.Session, request []byte, drain time.Duration) error {
-	if s.Relay == nil {
-		return leaveCluster(ctx, a, s, request, drain)
-	}
-
 	status, err := s.Status()
 	if err != nil {
 		return err
 	}
+
+	keys := security.LinkKeysOf(s, status, status.Cell.ID)
 	if err := leaveCluster(ctx, a, s, request, drain); err != nil {
 		return err
+	}
+
+	defer keys.Remove(ctx, a)
+	if s.Relay == nil {
+		return nil
 	}
 	return a.DropCells(status.Cell.Cluster, []string{status.Cell.ID}, client.CellsLeft)
 }

@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/security"
 	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
 )
@@ -455,7 +456,15 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 		volumes.WarnOfLostData(c.app, c.seed.status, cell)
 		volumes.NoteDeparture(c.app, c.seed.status, cell)
 		c.seed.membership.Cells = slices.DeleteFunc(c.seed.membership.Cells, func(other api.CellInfo) bool { return other.ID == cell })
-		c.prepare = func() error { return c.seed.forget(ctx, cell) }
+		c.prepare = func() error {
+			keys := security.LinkKeysOf(c.seed.session, c.seed.status, cell)
+			if err := c.seed.forget(ctx, cell); err != nil {
+				return err
+			}
+
+			c.linkKeys = append(c.linkKeys, keys)
+			return nil
+		}
 	}
 
 	next.User = cmp.Or(next.User, entry.Destination.User)

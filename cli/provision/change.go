@@ -45,6 +45,7 @@ type change struct {
 	isInit  bool
 
 	removals []removal
+	linkKeys []security.LinkKeys // of the cells that the change has removed
 	roster   rosterChange
 	newRoot  ed25519.PrivateKey // not saved yet
 	// prepare, if set, runs after the operator has agreed and before anything is saved.
@@ -286,6 +287,9 @@ func (c *change) apply(ctx context.Context) error {
 	if err := checkWitnessChange(ctx, c); err != nil {
 		return err
 	}
+
+	// Removing a key is a change of its own, which begins with the saved file.
+	defer c.removeLinkKeys(ctx)
 	if err := c.execute(ctx); err != nil {
 		return err
 	}
@@ -339,9 +343,11 @@ func (c *change) execute(ctx context.Context) error {
 
 	// The context and the hosts' copies list a member until it has gone, so that a repeated command finds it.
 	for _, r := range c.removals {
+		keys := security.LinkKeysOf(c.seed.session, c.seed.status, r.cell.ID)
 		if err := c.remove(ctx, r); err != nil {
 			return err
 		}
+		c.linkKeys = append(c.linkKeys, keys)
 	}
 
 	if c.prepare != nil {

@@ -157,3 +157,9 @@ func (c *change) remove(ctx context.Context, r removal) error {
 	r.host.say("erase the disk before you give the host away; if you cannot, change the secrets and credentials that it had")
 	return nil
 }
+
+func (c *change) removeLinkKeys(ctx context.Context) {
+	for _, keys := range c.linkKeys {
+		keys.Remove(ctx, c.app)
+	}
+}

@@ -25,9 +25,10 @@ import (
 type journals map[string]string
 
 // AuditCommand returns `colloid cluster audit`.
-func AuditCommand(a *client.App) *cobra.Command {
+func AuditCommand(a *client.App, hosts HostShells) *cobra.Command {
 	var directory, save, against, reason, export, root string
 	var count uint16
+	var isForAll bool
 	on := func(run func(journals) error) func(*cobra.Command, []string) error {
 		return func(_ *cobra.Command, helpers []string) error {
 			found, err := findJournals(cmp.Or(directory, paths.DefaultDirectory(a.Root, a.Variable)), helpers)
@@ -59,14 +60,19 @@ directly, so they need root and no running daemon.`,
 	verify := &cobra.Command{
 		Use: "verify [HELPER...]", Short: "Verify the journals or an exported ledger, and name the first broken entry",
 		Long: `Root on this host can rewrite a journal and sign it again. To detect that, keep the file from --save on another
-machine and pass it to --against later.
+machine and pass it to --against later. With --all-hosts, the command logs in to each host of the context, and one such file
+covers them all.
 
 With --ledger, it checks a file from "colloid cluster audit export" instead, and needs only the root's public key. --against then
 takes an earlier export.`,
 		Example: "  colloid cluster audit verify --against monday.json --save tuesday.json\n" +
+			"  colloid cluster audit verify --all-hosts --save tuesday.json\n" +
 			"  colloid cluster audit verify --ledger ledger.jsonl --root 5b1f...",
 		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
 		RunE: func(command *cobra.Command, helpers []string) error {
+			if isForAll {
+				return verifyHosts(command.Context(), a, hosts, helpers, against, save)
+			}
 			if !command.Flags().Changed("ledger") && root == "" {
 				return on(func(j journals) error { return verifyJournals(a, j, against, save) })(command, helpers)
 			}
@@ -78,6 +84,7 @@ takes an earlier export.`,
 		},
 	}
 
+	verify.Flags().BoolVar(&isForAll, client.AllHostsFlag, false, "verify the journals of every host, over SSH")
 	verify.Flags().StringVar(&export, "ledger", "", "verify this exported ledger")
 	verify.Flags().StringVar(&root, "root", "", "public key of the root, for --ledger")
 	verify.Flags().StringVar(&save, "save", "", "write the signed checkpoints to this file")
@@ -93,6 +100,10 @@ takes an earlier export.`,
 	seal.Flags().StringVar(&reason, "reason", "no reason given", "explanation to record in the new journal")
 	for _, c := range []*cobra.Command{tail, verify, seal} {
 		c.Flags().StringVar(&directory, "directory", "", "state directory of the cell")
+	}
+
+	for _, local := range []string{"directory", "ledger", "root"} {
+		verify.MarkFlagsMutuallyExclusive(client.AllHostsFlag, local)
 	}
 
 	command.AddCommand(auditLogCommand(a), auditExportCommand(a), tail, verify, seal)
@@ -145,7 +156,7 @@ func verifyJournal(path string, saved *audit.Checkpoint) (audit.Report, error) {
 }
 
 func verifyJournals(a *client.App, all journals, against, save string) (result error) {
-	checkpoints := map[string]*audit.Checkpoint{}
+	checkpoints := checkpoints{}
 	if against != "" {
 		if err := readDocument(against, &checkpoints); err != nil {
 			return err

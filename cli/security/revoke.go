@@ -63,9 +63,9 @@ workloads that were last applied on the cell. Repeat it with the cell ID to see 
   colloid cells revoke node1 --keep node2 --keep node3 --expel others`,
 		Args:        cobra.ExactArgs(1),
 		Annotations: client.Properties{Immediate: true}.Annotations(),
-		RunE: func(_ *cobra.Command, arguments []string) error {
+		RunE: func(command *cobra.Command, arguments []string) error {
 			a.Avoid(arguments[0])
-			return a.With(func(s *client.Session) error { return revokeCell(a, s, arguments[0], flags) })
+			return a.With(func(s *client.Session) error { return revokeCell(command.Context(), a, s, arguments[0], flags) })
 		},
 	}
 
@@ -177,7 +177,7 @@ func checkVolumes(host *client.Session, cells []string) error {
 	return nil
 }
 
-func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags) error {
+func revokeCell(ctx context.Context, a *client.App, s *client.Session, name string, flags revokeFlags) error {
 	id, err := s.ResolveCell(name)
 	if err != nil {
 		return err
@@ -185,12 +185,12 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 
 	// The context may know the host by another name. It is then neither used nor asked to confirm anything.
 	if a.Avoid(id) || (s.Cell() == id && a.Avoid(s.Path)) {
-		return a.With(func(other *client.Session) error { return revokeID(a, other, name, id, flags) })
+		return a.With(func(other *client.Session) error { return revokeID(ctx, a, other, name, id, flags) })
 	}
-	return revokeID(a, s, name, id, flags)
+	return revokeID(ctx, a, s, name, id, flags)
 }
 
-func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFlags) error {
+func revokeID(ctx context.Context, a *client.App, s *client.Session, name, id string, flags revokeFlags) error {
 	facts, err := askAboutRevocation(s, name, id)
 	if err != nil {
 		return err
@@ -216,6 +216,7 @@ func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFla
 	}
 
 	client.WarnOfLostProtections(a, status, out...)
+	keys := LinkKeysOf(s, status, out...)
 	reply, err := revokeSigned(s, request, out, facts.isRevoked)
 	if err != nil {
 		return err
@@ -226,6 +227,7 @@ func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFla
 
 	dropErr := a.DropCells(cmp.Or(s.Cluster(), status.Cell.Cluster), out, client.CellsRevoked)
 	reply.Unconfirmed = awaitConfirmations(s, status.Cells, id, reply.Unconfirmed)
+	keys.Remove(ctx, a)
 	if flags.format == client.FormatJSON {
 		if err := a.PrintJSON(reply); err != nil {
 			return err
@@ -329,7 +331,7 @@ func printRevocation(a *client.App, status *api.Status, id string, reply api.Rev
 			credentialsOf(f, append([]string{id}, reply.Expelled...)))
 	}
 
-	section("These operator keys stay valid. If that host stored one, such as link-HOST, remove it with `colloid trust rm NAME`:", operators)
+	section("These operator keys stay valid. If that host stored one, remove it with `colloid trust rm NAME`:", operators)
 	section("These workloads were last applied on an expelled cell, and keep running. Check them:", reply.Workloads)
 	section("These cells remain members. Revoke any that you do not recognize:", describeCells(status.Cells, reply.Remaining...))
 }

@@ -33,8 +33,9 @@ func EventsCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "events [WORKLOAD|PROJECT|CELL]",
 		Short: "Show outages, and recent changes of hosts, workloads and alarms",
-		Long: `Prints the changes that this host has observed lately, up to 1000. It also prints each project's last 100 outages
-of the past 30 days, and the periods in which this host was not watching. With -o json it prints one object per line.`,
+		Long: `Prints the changes that this host has observed lately, up to 1000, and who has signed them. It also prints each
+project's last 100 outages of the past 30 days, and the periods in which this host was not watching.
+With -o json it prints one object per line.`,
 		Example:           "  colloid events --since 10m\n  colloid events web -f",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,

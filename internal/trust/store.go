@@ -523,6 +523,19 @@ func (l *Store) Entry(key Key) (Operator, bool) {
 	return Operator{}, false
 }
 
+// SignerOf returns the name of the key that has signed a statement, for people.
+func (l *Store) SignerOf(s *Statement) string {
+	if o, isListed := l.Entry(s.Signer); isListed {
+		return o.Name
+	}
+
+	// The root key's last statement names its successor.
+	if s.Signer == l.Root || (s.Subject == SubjectRoot && bytes.Equal(s.Value, l.Root[:])) {
+		return "the root key"
+	}
+	return "an unknown key"
+}
+
 // Frozen reports whether "colloid trust freeze" is in effect. It wins over a concurrent unfreeze.
 func (l *Store) Frozen() bool {
 	return slices.ContainsFunc(l.Heads[SubjectFreeze], func(s *Statement) bool { return len(s.Value) > 0 })

@@ -8,13 +8,15 @@ import (
 // CodeEvents needs read access. It takes a big-endian 64-bit sequence and returns the later events as a JSON list.
 const CodeEvents Code = 0x2c
 
-// Event is a change that the local cell observed. At least one of Workload, Cell and Alarm is set.
+// Event is a change that the local cell observed. Without a Workload or a Cell, it concerns the whole cluster.
 type Event struct {
 	Sequence uint64    `json:"sequence"` // increases, also across restarts
 	Time     time.Time `json:"time"`
 	Workload string    `json:"workload,omitempty"` // name without the kind
 	Cell     string    `json:"cell,omitempty"`
 	Text     string    `json:"text"`
+	// Signer names the operator, or the root key, if the event is a signed statement.
+	Signer string `json:"signer,omitempty"`
 	// Alarm is set if the event is the start of an alarm, a change of its severity or, with Cleared, its end.
 	Alarm   *Alarm `json:"alarm,omitempty"`
 	Cleared bool   `json:"cleared,omitempty"`

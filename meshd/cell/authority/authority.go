@@ -50,6 +50,8 @@ type Config struct {
 	Limits     trust.Limits
 	CellKey    trust.Key // this cell's identity
 	Accepted   func(*trust.Statement)
+	// Signed is told of each statement that is news, with the name of its signer.
+	Signed func(s *trust.Statement, signer string)
 }
 
 // refusal is a stored statement that the trust store has not accepted.
@@ -67,6 +69,7 @@ type Controller struct {
 	host     Host
 	cellKey  trust.Key
 	accepted func(*trust.Statement)
+	signed   func(*trust.Statement, string)
 
 	trustStore    *trust.Store
 	pinError      error
@@ -102,7 +105,7 @@ type Controller struct {
 // New returns a controller. Register it before the controllers that read workloads.
 func New(host Host, config Config) *Controller {
 	c := &Controller{host: host, trustStore: config.TrustStore, accepted: config.Accepted, transitionEnds: clock.Never}
-	c.cellKey = config.CellKey
+	c.cellKey, c.signed = config.CellKey, config.Signed
 	c.bundles.limits, c.offerExpires = config.Limits, clock.Never
 	if c.trustStore == nil {
 		c.trustStore = new(trust.Store)
@@ -319,6 +322,7 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	}
 	if !c.deferred && !c.syncing() { // the statements of a sync are no news
 		c.logAccepted(s)
+		c.announce(s, replaced)
 	}
 
 	if slices.ContainsFunc(replaced, s.Forgets) {
@@ -359,6 +363,22 @@ func (c *Controller) logAccepted(s *trust.Statement) {
 			"reason", "the root is removing it")
 	case s.Subject == trust.SubjectFreeze:
 		c.host.Log(controller.LevelInfo, "changing the freeze", "frozen", c.trustStore.Frozen(), "operator", signer.Name)
+	}
+}
+
+// announce names the signer of a change. After a new roster, an admin signs all statements again, and is not their author.
+func (c *Controller) announce(s *trust.Statement, replaced []*trust.Statement) {
+	isRepeated := func(old *trust.Statement) bool {
+		return old.Epoch < s.Epoch && old.Stamp == s.Stamp && slices.Equal(old.Value, s.Value)
+	}
+	if s.Subject != trust.SubjectRoster && slices.ContainsFunc(replaced, isRepeated) {
+		return
+	}
+
+	signer := c.trustStore.SignerOf(s)
+	c.host.Log(controller.LevelInfo, "accepting a signed statement", "subject", s.Subject, "empty", len(s.Value) == 0, "signer", signer)
+	if c.signed != nil {
+		c.signed(s, signer)
 	}
 }
 

@@ -4,6 +4,7 @@ package assembly
 import (
 	"net/netip"
 
+	"colloid.net/internal/trust"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/cell/labels"
 	"colloid.net/meshd/cell/restart"
@@ -62,7 +63,9 @@ type Assembly struct {
 // New builds the cell and registers the controllers. The caller starts the cell.
 func New(config Config) *Assembly {
 	config.Cell.LastAlive = config.Events.Until
-	a := &Assembly{Cell: cell.New(config.Cell)}
+	a := new(Assembly)
+	config.Cell.Authority.Signed = func(s *trust.Statement, signer string) { a.Events.Signed(s, signer) }
+	a.Cell = cell.New(config.Cell)
 	a.Bodies = blobs.New(a.Cell.Host(), config.Bodies)
 	a.Cell.Register(a.Bodies.Registration())
 	a.Cell.Membership().Secrets = a.Bodies.Secrets

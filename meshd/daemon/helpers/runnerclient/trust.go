@@ -23,9 +23,9 @@ func (c *Client) SendStatement(s *trust.Statement) {
 func (c *Client) resendStatements() {
 	if c.TrustStore != nil {
 		trustStore, _ := c.TrustStore()
-		c.statements = slices.DeleteFunc(trustStore.Statements(), func(s *trust.Statement) bool {
-			return !s.Governs() && !s.IsWorkload()
-		})
+
+		// runnerd acts only on rosters and workloads, but its journal names the signers of the others too.
+		c.statements = slices.DeleteFunc(trustStore.Statements(), func(s *trust.Statement) bool { return s.Subject == trust.SubjectBundle })
 		c.sendStatements()
 	}
 }
