@@ -11,7 +11,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 )
 
-// index has what one service needs to know about all others. Searching the model for each would take quadratic time.
+// index has the facts that one service needs about all others. Searching the model for each would take quadratic time.
 type index struct {
 	services map[string]string           // the services of all profiles, by the names of their workloads
 	depths   map[string]int              // see Project.Depth
@@ -77,7 +77,7 @@ func (x *index) add(p *Project, s types.ServiceConfig) {
 func (p *Project) binds() []types.ServiceVolumeConfig { return p.index.binds }
 
 // dataIndex has the mounted paths that are to be replicated: those that the project names, and the local directories to which a service
-// writes. Whatever changes Project.rules or Project.live discards it.
+// writes. A change of Project.rules or Project.live discards it.
 type dataIndex struct {
 	sources  []string            // sorted
 	byVolume map[string][]string // several sources for one volume are an error

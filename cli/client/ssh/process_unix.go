@@ -14,5 +14,5 @@ func uninterruptible(program string, arguments []string) *exec.Cmd {
 	return exec.Command("/bin/sh", append([]string{"-c", script, "sh", program}, arguments...)...)
 }
 
-// putInBackground keeps a command from the terminal's input. In the foreground, sudo-rs reads what the operator has typed ahead.
+// putInBackground keeps a command from the terminal's input. In the foreground, sudo-rs consumes the answers that the operator has typed ahead.
 func putInBackground(command *exec.Cmd) { command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
