@@ -42,7 +42,7 @@ func LinkKeysOf(s *client.Session, status *api.Status, cells ...string) LinkKeys
 		return keys
 	}
 
-	known := deployKeys(s)
+	known := keys.deployKeys(s)
 	for _, name := range slices.Sorted(maps.Keys(known)) {
 		isOn := func(host string) bool { return isLinkOf(host, name, known[name]) }
 		switch {
@@ -63,14 +63,12 @@ func isLinkOf(host, name, key string) bool {
 }
 
 // deployKeys returns the keys that are no admin's, by name. One that may only run commands is in host policy, but not in the roster.
-func deployKeys(s *client.Session) map[string]string {
+func (k LinkKeys) deployKeys(s *client.Session) map[string]string {
 	keys := map[string]string{}
-	if f, _ := s.App.ClusterFile(); f != nil {
-		for _, text := range f.Policy["runnerd"] {
-			line, err := clusterfile.ParseStatement(text)
-			if err == nil && line.Name == "operator" && len(line.Arguments) >= 2 {
-				keys[line.Arguments[0].Text] = strings.ToLower(line.Arguments[1].Text)
-			}
+	for _, text := range k.runnerPolicy(s.App) {
+		line, err := clusterfile.ParseStatement(text)
+		if err == nil && line.Name == "operator" && len(line.Arguments) >= 2 {
+			keys[line.Arguments[0].Text] = strings.ToLower(line.Arguments[1].Text)
 		}
 	}
 
@@ -88,6 +86,20 @@ func deployKeys(s *client.Session) map[string]string {
 		}
 	}
 	return keys
+}
+
+// runnerPolicy returns the statements for runnerd in the cluster file, if the operator has that file.
+func (k LinkKeys) runnerPolicy(a *client.App) []string {
+	target, err := k.context(a)
+	if err != nil {
+		return nil
+	}
+
+	f, err := clusterfile.Read(target.ClusterFilePath())
+	if err != nil || f.Cluster != k.cluster {
+		return nil
+	}
+	return f.Policy["runnerd"]
 }
 
 // Remove runs `colloid trust rm` for each key. The cells are gone by then, so a failure only prints that command.
