@@ -45,13 +45,16 @@ func (p *Project) canBeVolume(source string) bool {
 }
 
 // MakeLive turns some of the [Project.Webroots] into volumes. Call it before Convert.
-func (p *Project) MakeLive(sources []string) { p.live = append(p.live, sources...) }
+func (p *Project) MakeLive(sources []string) {
+	p.live = append(p.live, sources...)
+	p.knownData, p.partial = nil, nil
+}
 
 // KeepLive repeats an earlier MakeLive. wasLive reports whether a source has become the volume with a name, at a target.
 func (p *Project) KeepLive(wasLive func(source, volume, target string) bool) {
 	for _, m := range p.binds() {
 		if !slices.Contains(p.live, m.Source) && wasLive(m.Source, p.nameVolume(m.Source, liveSuffix), absolute("/", m.Target)) {
-			p.live = append(p.live, m.Source)
+			p.MakeLive([]string{m.Source})
 		}
 	}
 }

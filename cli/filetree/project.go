@@ -14,6 +14,7 @@ import (
 	"colloid.net/internal/livedir"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Project decides which of this machine's files a project may use. Its configuration may be untrusted, so every
@@ -328,13 +329,13 @@ func FollowAlike(path string) (string, error) {
 // settingsSizeMax limits the configuration files that this package reads, in bytes.
 const settingsSizeMax = 16 << 20
 
-// ReadAlike reads the file that FollowAlike returns.
+// ReadAlike reads the configuration file that FollowAlike returns.
 func ReadAlike(path string) ([]byte, error) {
 	target, err := FollowAlike(path)
 	if err != nil {
 		return nil, err
 	}
-	return safepath.ReadRegular(target, settingsSizeMax)
+	return safepath.ReadRegular(target, syntax.SourceSizeMax)
 }
 
 func (p *Project) checkPrivate(path string) error {

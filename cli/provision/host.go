@@ -217,7 +217,11 @@ fi
 func (m *machine) installRestic(ctx context.Context) error {
 	m.say("installing restic")
 	if _, err := m.run(ctx, nil, resticScript); err != nil {
-		return m.failure("install restic", fmt.Errorf("%w\n  Install it by hand, and repeat the command.", err))
+		remedy := "Install it by hand, and repeat the command."
+		if m.facts["format"] == "rpm" {
+			remedy += "\n  On RHEL and its relatives, restic is in EPEL. On AlmaLinux and Rocky Linux, `dnf install epel-release` adds that repository."
+		}
+		return m.failure("install restic", fmt.Errorf("%w\n  %s", err, remedy))
 	}
 	return nil
 }

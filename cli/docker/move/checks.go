@@ -24,6 +24,7 @@ var checks = []planCheck{
 	(*Move).checkData,
 	(*Move).checkPolicy,
 	(*Move).checkRoot,
+	(*Move).checkSudo,
 	(*Move).checkDirectories,
 	(*Move).checkEdge,
 	(*Move).checkUnits,
