@@ -27,6 +27,12 @@ func (d *draft) findPushed(ctx context.Context, a *client.App, signed *workload.
 		return d.recordOfMove(a, signed)
 	}
 
+	// No deploy follows a push of the image that already runs. It must not count as newer than the workload's next image.
+	if key := cmp.Or(d.basis, d.Key); record.Digest == digestOrNone(signed) && !slices.Contains(record.Applied, key) {
+		record.Applied = append(record.Applied, key)
+		_ = a.PushedImages().Save(image, record) // the push has reported a directory that cannot be written
+	}
+
 	isOpen := record.Origin == client.OriginUnknown || len(record.UnconfirmedDigests) > 0
 	if !d.wantsRegistry() || !isOpen || record.FollowsRegistry() {
 		return record

@@ -92,6 +92,24 @@ func TestPushedImageFromARegistryGetsItsUpdates(t *testing.T) {
 	}
 }
 
+// A nightly `docker pull` pushes the image that already runs.
+func TestARepeatedPushDoesNotUndoALaterUpdate(t *testing.T) {
+	d := clitest.New(t)
+	digests := fmt.Sprintf("example.org/web@sha256:%x", d.Runnerd.Digest(pushedName))
+	pull := func(result string) {
+		t.Helper()
+		runAsOperator(t, d, clitest.Web2, "apply", "-f", "-", "--pull").Expect(t, exit.OK, "web "+result+"\n")
+	}
+
+	pushFromDocker(t, d, "one", digests, nil)
+	pull("created")
+	pushFromDocker(t, d, "one", digests, nil)
+
+	d.Runnerd.Generation = "newer"
+	pull("updated")
+	pull("unchanged")
+}
+
 // Anyone may own the name in a public registry.
 func TestPushedImageOfOnesOwnIsNeverPulled(t *testing.T) {
 	digest := "@sha256:" + strings.Repeat("1", 64)
