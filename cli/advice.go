@@ -40,7 +40,7 @@ func flagsFor(a *client.App, running *cobra.Command, advice []string) []string {
 		(isListed("down ps logs exec restart stop start scale kill cp rollback releases", advice[0]) && !namesWorkload)
 
 	files, _ := running.Flags().GetStringArray("file")
-	isCompose := len(files) == 0 || compose.IsFile(files[0]) || running.GroupID == composeGroup
+	isCompose := len(files) == 0 || compose.IsFile(files[0]) || meansCompose(running)
 	takesFiles := isCompose || isListed("apply run", advice[0])
 	lacksProject := isOnProject && !namesProject
 	if lacksProject && takesFiles && running.Flags().Lookup("project-name") != nil {

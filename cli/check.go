@@ -17,7 +17,7 @@ func CheckArguments(arguments []string) error {
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 
-	command, rest, err := root.Find(spellOutLeadingFlags(arguments))
+	command, rest, err := root.Find(spellOutGrace(root, spellOutLeadingFlags(arguments), a.Dialect))
 	if err != nil {
 		return err
 	}

@@ -205,16 +205,13 @@ func TestUpAwaitsTheContainers(t *testing.T) {
 
 func TestHabitsThatCannotWorkAreRefusedWithTheReason(t *testing.T) {
 	for line, want := range map[string]string{
-		"kill web":          "colloid stop",
-		"kill -s 9 web":     "colloid stop",
-		"stop -t 30":        "stop_grace_period",
-		"down --timeout 30": "stop_grace_period",
+		"kill -s STOP web":  "Use KILL, TERM",
+		"config --hash web": "docker compose",
 		"run -p 80:80 web":  "port-forward",
 		"up --pull":         "needs an argument",
 		"up --pull often":   "always, missing or never",
 		"--dry-run down":    "up --dry-run",
-		"-f x.yaml pause":   "no equivalent",
-		"rm -fsv web":       "colloid down",
+		"-f x.yaml create":  "up --no-start",
 		"-p shop cells":     "unknown flag",
 	} {
 		clitest.Run("", nil, strings.Fields(line)...).ExpectError(t, exit.Usage, want)

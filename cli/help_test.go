@@ -58,3 +58,21 @@ func TestEveryCommandHasExample(t *testing.T) {
 
 	check(cli.Commands())
 }
+
+func TestHelpShowsASwitchWithoutValues(t *testing.T) {
+	for _, line := range []string{"up --help", "exec --help", "volumes --help", "help daemon-flags"} {
+		if help := clitest.Run("", nil, strings.Fields(line)...).Output; !strings.Contains(help, " --") || strings.Contains(help, "true|false") {
+			t.Errorf("%s:\n%s", line, help)
+		}
+	}
+}
+
+func TestHelpLeadsWithTheEverydayCommands(t *testing.T) {
+	help := clitest.Run("", nil, "--help").Output
+	firstScreen := strings.Join(strings.Split(help, "\n")[:24], "\n")
+	for _, name := range []string{"up", "ps", "logs", "status", "rollback"} {
+		if !strings.Contains(firstScreen, "\n  "+name+" ") {
+			t.Errorf("the first screen lacks %s:\n%s", name, firstScreen)
+		}
+	}
+}

@@ -18,7 +18,7 @@ func noSubcommand(command *cobra.Command, arguments []string) error {
 	if len(arguments) == 0 {
 		return nil
 	}
-	if answer := otherComposeCommands[arguments[0]]; answer != "" && !command.HasParent() {
+	if answer := equivalentOf(arguments[0]); answer != "" && !command.HasParent() {
 		return exit.Errorf(exit.Usage, "Colloid has no command %s\n  %s", arguments[0], answer)
 	}
 	return fmt.Errorf("unknown command %q for %q%s", arguments[0], command.CommandPath(),

@@ -41,10 +41,11 @@ func defaultTo(verb string, command *cobra.Command) *cobra.Command {
 
 // addVerbAliases lets every ls and rm below a command be spelled out, as Docker does.
 func addVerbAliases(command *cobra.Command) {
-	switch command.Name() {
-	case "ls":
+	switch name := command.Name(); {
+	case command.Hidden:
+	case name == "ls":
 		command.Aliases = append(command.Aliases, "list")
-	case "rm":
+	case name == "rm":
 		command.Aliases = append(command.Aliases, "remove")
 	}
 

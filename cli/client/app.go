@@ -24,6 +24,7 @@ import (
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
 )
 
 // Environment holds the process resources that the CLI uses.
@@ -61,7 +62,9 @@ type App struct {
 	AwaitsSync bool
 	// Timeout is the value of --timeout if the user has set it, and otherwise 0.
 	Timeout time.Duration
-	Cell    CellFlags
+	// Grace is the value of -t; see RegisterGrace.
+	Grace workload.Grace
+	Cell  CellFlags
 	// Project selects the Compose project whose services the arguments may name.
 	Project ProjectFlags
 	// FlagsFor, if set, returns the flags that make an advised command act on the same files, project and cluster as this one.

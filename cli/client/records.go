@@ -58,6 +58,17 @@ func (a *App) NextImage(name, image string) Record[NextImage] {
 	return recordIn[NextImage](a.PushedImages(), "next image "+name+" "+image)
 }
 
+// DockerImage is what a push has found out about an image of this host's Docker.
+type DockerImage struct {
+	ID string `json:"id"` // Docker's
+	PushedImage
+}
+
+// DockerImage returns the record of the last image that `docker compose up` has considered under a name.
+func (a *App) DockerImage(name string) Record[DockerImage] {
+	return recordIn[DockerImage](a.PushedImages(), "docker image "+WithTag(ShortImageName(name)))
+}
+
 // SeenWarnings returns the record of the warnings with which the operator has last deployed a Compose project.
 func (a *App) SeenWarnings(project string) Record[[]string] {
 	return recordIn[[]string](a.PushedImages(), "warnings "+project)

@@ -3,6 +3,7 @@ package compose
 import (
 	"cmp"
 	"fmt"
+	"path/filepath"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
@@ -30,6 +31,18 @@ func (p *Project) Containers() (all []movedlist.Container) {
 // dockerImageOf returns the name that Docker Compose has for a service's image.
 func (p *Project) dockerImageOf(s types.ServiceConfig) string {
 	return cmp.Or(s.Image, p.Spelling+"-"+s.Name)
+}
+
+// AbsoluteFiles returns the absolute paths of the Compose files, or nil if one of them is standard input.
+func (p *Project) AbsoluteFiles() (paths []string) {
+	for _, file := range p.Files {
+		path, err := filepath.Abs(file)
+		if err != nil || file == "-" {
+			return nil
+		}
+		paths = append(paths, path)
+	}
+	return paths
 }
 
 // AllServices returns the names of the services of all profiles, sorted.

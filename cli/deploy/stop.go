@@ -39,7 +39,7 @@ func StopDependants(ctx context.Context, s *client.Session, action plan.Action, 
 				continue
 			}
 
-			deadline := start.Add(exitMargin + time.Duration(specs[key].StopGraceSeconds)*time.Second)
+			deadline := start.Add(exitMargin + s.App.Grace.Or(time.Duration(specs[key].StopGraceSeconds)*time.Second))
 			if err := awaitExit(ctx, s, key, deadline); err != nil {
 				return nil, err
 			}

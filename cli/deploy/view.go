@@ -30,7 +30,7 @@ type Change struct {
 
 // Propose returns the plan for a goal, even if a finding refuses it. It sets the digests of the goal's environments.
 func Propose(s *client.Session, goal plan.Goal) (*Change, error) {
-	goal.Accepted = s.App.Accepted
+	goal.Accepted, goal.Grace = s.App.Accepted, s.App.Grace
 	for _, d := range goal.Workloads {
 		if err := digestEnvironment(s, d); err != nil {
 			return nil, err

@@ -55,6 +55,6 @@ Beside a Compose file, or if you have a context, a new cluster needs one of the 
 These flags configure the daemons. They also apply when "colloid connect" starts the daemons.
 A host with the package reads the same settings from /etc/colloid/colloid.conf.
 
-` + daemonFlags(new(client.CellFlags)).FlagUsages(),
+` + client.FlagUsages(daemonFlags(new(client.CellFlags))),
 	}
 }

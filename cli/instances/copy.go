@@ -44,7 +44,8 @@ func CopyCommand(a *client.App, reach FileAccess) *cobra.Command {
 		Long: `Either SOURCE or TARGET is SERVICE:PATH or WORKLOAD/INDEX:PATH, and the other is a local path.
 PATH is absolute in a container and
 relative to the scratch directory for a host process. Directories are copied recursively. If TARGET is a
-directory, SOURCE is copied into it. SOURCE/. copies only the contents of SOURCE.
+directory, SOURCE is copied into it. SOURCE/. copies only the contents of SOURCE. The TARGET - writes a tar archive to
+standard output.
 A copy into a service goes to all of its containers. Existing files are replaced; a device or pipe is written to.
 
 The volumes of a service can be reached even if it is stopped or keeps crashing. Its other files need a running container.
@@ -54,9 +55,9 @@ container has that ID, and a replaced file keeps its owner.
 With --archive all copies keep their numeric owner and group, which usually needs root on the receiving side.
 
 If something cannot be copied, the command copies the rest and exits with status 1. Inside a directory, it cannot
-copy sockets, pipes, devices, hard links, or links that point outside the directory. The status is also 1 if
---archive cannot set an owner. ACLs, extended attributes and the setuid and setgid bits of files are never copied,
-because they could grant privileges on the other side. Holes in files are filled with zeros.
+copy sockets, pipes, devices or hard links. Symbolic links that point outside the directory are copied only into a
+container. The status is also 1 if --archive cannot set an owner. ACLs, extended attributes and the setuid and setgid
+bits of files are never copied, because they could grant privileges on the other side. Holes in files are filled with zeros.
 
 SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "colloid exec".`,
 		Example:     "  colloid cp web/0:/etc/nginx nginx-of-web\n  colloid cp fix.conf web/0:/etc/nginx/conf.d",
@@ -74,8 +75,8 @@ SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "
 			case fromInstance == intoInstance:
 				return exit.Errorf(exit.Usage, "one argument must be WORKLOAD/INDEX:PATH and the other a local path (use ./NAME if "+
 					"it contains a colon)")
-			case slices.Contains(arguments, "-"):
-				return exit.Errorf(exit.Usage, "cp does not stream tar archives\n  Use `colloid volumes export` or `colloid volumes import`.")
+			case arguments[0] == "-":
+				return exit.Errorf(exit.Usage, "cp does not read a tar archive\n  Unpack it first, or use `colloid volumes import`.")
 			case fromInstance:
 				source, err := a.Unalias(index.of(name), client.ContainerFirst)
 				if err != nil {
@@ -328,6 +329,10 @@ func ownDescriptor(local string) (number int, own bool) {
 }
 
 func copyFrom(ctx context.Context, a *client.App, from remoteFile, local string, owners tree.Owners) error {
+	if local == "-" {
+		return from.copy(ctx, a, &attach.Request{Path: from.path}, func(x *execution) { x.output = a.Output })
+	}
+
 	to, err := openTarget(local)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %s", output.Printable(local), output.Printable(output.WithoutPath(err)))
@@ -413,7 +418,7 @@ func copyInto(ctx context.Context, a *client.App, local string, to remoteFile, o
 	failed := make(chan error, 1)
 	err = to.copy(ctx, a, request, func(x *execution) {
 		x.input = func(frames *attach.Writer) error {
-			n, err := tree.Send(&frameInput{frames}, root, source, base, owners)
+			n, err := tree.SendToInstance(&frameInput{frames}, root, source, base, owners)
 			left = n
 			if err != nil && !errors.Is(err, errStreamClosed) {
 				failed <- exit.Errorf(exit.Failed, "%s: %s", local, withoutName(err, source))

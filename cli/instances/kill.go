@@ -12,22 +12,33 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/edits"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 )
 
-// KillCommand returns `colloid kill`.
-func KillCommand(a *client.App, check LocalFileCheck) *cobra.Command {
+// KillCommand returns `colloid kill`. stop is `colloid stop`.
+func KillCommand(a *client.App, check LocalFileCheck, stop func(context.Context, *client.App, []string) error) *cobra.Command {
 	var typed string
 	command := &cobra.Command{
-		Use:   "kill -s SIGNAL [SERVICE...]",
+		Use:   "kill [-s SIGNAL] [SERVICE...]",
 		Short: "Send a signal to containers",
 		Long: `Sends a signal to the main process of each running container of the services, or of the whole project. Host policy
-must allow this, as for "colloid exec". To end a service, use "colloid stop".`,
+must allow this, as for "colloid exec".
+
+The signals KILL and TERM make the command a "colloid stop", because the cluster would restart a container that was
+killed. KILL gives the containers no time to save their data.`,
 		Example:           "  colloid kill -s HUP proxy",
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, services []string) error {
+			if IsKill(typed) {
+				a.Grace = workload.GraceOf(0)
+			}
+			if IsKill(typed) || isSignal(typed, "TERM", 15) {
+				return stop(command.Context(), a, services)
+			}
+
 			signal, err := parseSignal(typed)
 			if err != nil {
 				return err
@@ -54,21 +65,28 @@ must allow this, as for "colloid exec". To end a service, use "colloid stop".`,
 		},
 	}
 
-	command.Flags().StringVarP(&typed, "signal", "s", "", "name or number of the `SIGNAL`")
+	command.Flags().StringVarP(&typed, "signal", "s", "KILL", "name or number of the `SIGNAL`")
 	return a.InProject(command)
 }
 
-// parseSignal returns the key in attach.Signals for a text such as SIGHUP, hup or 1.
+// isSignal reports whether a text such as SIGHUP, hup or 1 means a signal.
+func isSignal(text, name string, number int) bool {
+	return strings.TrimPrefix(strings.ToUpper(text), "SIG") == name || text == strconv.Itoa(number)
+}
+
+// IsKill reports whether a text means the signal KILL.
+func IsKill(text string) bool { return isSignal(text, "KILL", 9) }
+
+// parseSignal returns the key in attach.Signals for a text.
 func parseSignal(text string) (string, error) {
 	for name, number := range attach.Signals {
-		if strings.TrimPrefix(strings.ToUpper(text), "SIG") == name || text == strconv.Itoa(number) {
+		if isSignal(text, name, number) {
 			return name, nil
 		}
 	}
 
-	return "", exit.Errorf(exit.Usage, "kill needs -s with one of these signals: %s\n"+
-		"  To end a service, use `colloid stop`. The cluster would restart a container that was killed.",
-		strings.Join(slices.Sorted(maps.Keys(attach.Signals)), ", "))
+	return "", exit.Errorf(exit.Usage, "kill cannot send the signal %.20q\n  Use KILL, TERM, or one of %s.",
+		text, strings.Join(slices.Sorted(maps.Keys(attach.Signals)), ", "))
 }
 
 // startedReplicas returns the replicas of some services that may have a process. There is at least one.

@@ -111,6 +111,8 @@ func (e Edit) apply(spec *workload.Spec, w *api.WorkloadStatus) (Result, error) 
 		return Scaled, scale(spec, e.Replicas)
 	case Stop:
 		return stop(spec), nil
+	case Pause:
+		return pause(spec), nil
 	case Down:
 		spec.Recreation++
 		stop(spec)
@@ -164,11 +166,22 @@ func scale(spec *workload.Spec, replicas uint16) error {
 }
 
 func stop(spec *workload.Spec) Result {
-	if spec.Replicas == 0 {
+	if spec.Replicas == 0 && !spec.Paused {
 		return Unchanged
 	}
 
 	*spec = *workload.Stopped(spec)
+	spec.Paused = false
+	return Stopping
+}
+
+func pause(spec *workload.Spec) Result {
+	if spec.Replicas == 0 {
+		return Unchanged
+	}
+
+	stop(spec)
+	spec.Paused = true
 	return Stopping
 }
 

@@ -25,6 +25,8 @@ type Goal struct {
 	Accepted accept.Set
 	// Resolves is the digest of the concurrent values that the operator has seen, and that the goal's one workload replaces.
 	Resolves string
+	// Grace is the time that the instances which the goal ends get to stop, if the operator has set one.
+	Grace workload.Grace
 	// MayWait has the keys of the workloads that may start although a dependency is stopped. They run once that does.
 	MayWait []string
 	// RestoresData says that the workloads return together with their data.
@@ -156,6 +158,7 @@ const (
 	Resume                // undo Stop, without repeating a job that has completed
 	Restart               // replace the instances
 	Down                  // like Stop, and the next start makes new containers
+	Pause                 // like Stop, and the containers are listed as paused
 	Take                  // keep one of the concurrent values; see Goal.Resolves
 )
 

@@ -86,7 +86,7 @@ type planner struct {
 // Make returns the plan that takes a cluster to a goal. It changes neither of its arguments.
 func Make(view *View, goal Goal) *Plan {
 	p := &planner{view: view.ownPart(goal), goal: goal}
-	for _, stage := range []func(){p.define, p.edit, p.order, p.encode} {
+	for _, stage := range []func(){p.define, p.edit, p.order, p.setGrace, p.encode} {
 		stage()
 		if len(p.At(LevelRefuse)) > 0 {
 			return &p.Plan
@@ -271,6 +271,26 @@ func (p *planner) addStep(st *Step) {
 
 func (p *planner) refuseAsChanged(key string) {
 	p.refuse(CodeConflict, key, "%s was modified concurrently\n  Review it, and repeat the command.", nameOf(key))
+}
+
+// setGrace gives the goal's grace to each spec that replaces another. A stop must never be refused, so during an upgrade it does
+// without the records that an older host cannot read.
+func (p *planner) setGrace() {
+	for _, st := range p.Steps {
+		if !st.Result.IsWrite() || len(st.previous) == 0 {
+			continue
+		}
+
+		st.Spec.Grace = p.goal.Grace
+		if !p.view.isUpgrading() {
+			continue
+		}
+
+		st.Spec.Grace, st.Spec.Paused = 0, false
+		if p.goal.Grace != 0 {
+			p.note(CodeMixedVersions, st, nil, "warning: "+st.Name()+" gets its stop_grace_period, because the hosts run different versions of Colloid")
+		}
+	}
 }
 
 func (p *planner) encode() {

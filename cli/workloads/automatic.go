@@ -198,12 +198,7 @@ func (u *automaticUp) start(ctx context.Context, s *client.Session) error {
 
 	var goal plan.Goal
 	for _, key := range keys {
-		switch spec := u.stored[key]; {
-		case !spec.Job && (spec.Replicas > 0 || spec.StoppedReplicas > 0):
-			goal.Edits = append(goal.Edits, plan.Edit{Key: key, Action: plan.Start})
-		case spec.StoppedReplicas > 0: // a job that has completed does not run again
-			goal.Edits = append(goal.Edits, plan.Edit{Key: key, Action: plan.Resume})
-		}
+		goal.Edits = append(goal.Edits, startAsStored(key, u.stored[key])...)
 	}
 
 	_, err := deploy.Commit(ctx, s, goal, deploy.Flags{Wait: u.flags.Wait})

@@ -30,6 +30,10 @@ func (f *buildFlags) register(command *cobra.Command) {
 
 // buildNeeded builds as Docker Compose does: all images with --build, and otherwise those that cannot be found.
 func (f *buildFlags) buildNeeded(ctx context.Context, a *client.App, p *placedProject, all []draft) error {
+	if !f.always {
+		takeDockersImages(ctx, a, p, all)
+	}
+
 	needed := slices.DeleteFunc(slices.Clone(all), func(d draft) bool {
 		key := cmp.Or(d.basis, d.Key)
 		if f.never || d.isPinnedAnew || !p.BuildsImage(client.NameOf(key)) {

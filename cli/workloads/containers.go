@@ -137,6 +137,11 @@ type ContainerState struct {
 	Health      string // "" unless it runs and has a health check
 	Status      string // as in `docker ps`
 	Ports       string // as in `docker ps`
+	Publishers  []Publisher
+
+	Instance api.InstanceInfo // has only a state if the service is stopped
+	Key      string           // of the workload
+	Spec     *workload.Spec
 }
 
 // IsUp reports whether `docker ps` lists the container without --all.
@@ -169,7 +174,7 @@ func ContainerStates(s *client.Session, list movedlist.List) (all []ContainerSta
 			c.addDefinition(specs[r.Workload])
 			all = append(all, ContainerState{
 				Name: listed.Name, Image: specs[r.Workload].Image, State: c.State, Health: r.dockerHealth(), Status: r.dockerStatus(),
-				Ports: c.Ports,
+				Ports: c.Ports, Publishers: c.Publishers, Instance: r.InstanceInfo, Key: r.Workload, Spec: specs[r.Workload],
 			})
 		}
 	}
@@ -191,15 +196,24 @@ func (r instanceRow) is(project movedlist.Project, c movedlist.Container, spec *
 
 // withDockerNames calls the listed containers by their names, which the command docker accepts.
 func withDockerNames(a *client.App, rows []instanceRow, specs map[string]*workload.Spec) []instanceRow {
+	named := []instanceRow{}
 	list, _ := movedlist.Read(a.Variable) // the command has come here through that list
-	for _, project := range list {
-		for _, c := range project.Containers {
-			for i, r := range rows {
+	for _, r := range rows {
+		var names []string // several if the row stands for all replicas of a stopped service
+		for _, project := range list {
+			for _, c := range project.Containers {
 				if r.is(project, c, specs[r.Workload]) {
-					rows[i].Name = c.Name
+					names = append(names, c.Name)
 				}
 			}
 		}
+
+		if len(names) == 0 {
+			names = []string{r.Name}
+		}
+		for _, r.Name = range names {
+			named = append(named, r)
+		}
 	}
-	return rows
+	return named
 }

@@ -42,18 +42,22 @@ If the project has services that the files lack, --volumes needs --remove-orphan
 		Example: "  colloid down\n  colloid -p staging down --volumes",
 		RunE: func(command *cobra.Command, services []string) error {
 			project, err := a.NeedProject()
-			switch {
-			case err != nil:
+			if err != nil {
 				return err
-			case f.withVolumes && len(services) > 0:
-				return exit.Errorf(exit.Usage, "--volumes needs a whole project\n  To delete one volume, use `colloid volumes rm`.")
 			}
 
 			a.Announce(project.Name)
-			if f.withVolumes {
+			if f.withVolumes && len(services) == 0 {
 				return f.deleteAll(command.Context(), a, project)
 			}
-			return a.With(func(s *client.Session) error { return f.stop(command.Context(), s, project, services) })
+
+			// A script relies on the stop, even if it cannot have the rest.
+			err = a.With(func(s *client.Session) error { return f.stop(command.Context(), s, project, services) })
+			if err == nil && f.withVolumes {
+				return exit.Errorf(exit.Failed, "the services are down, but keep their volumes, because --volumes needs a whole project\n"+
+					"  To delete one volume, use `colloid volumes rm`.")
+			}
+			return err
 		},
 	})
 
@@ -61,6 +65,7 @@ If the project has services that the files lack, --volumes needs --remove-orphan
 	command.Flags().BoolVarP(&f.withVolumes, "volumes", "v", false, "delete the project and its volumes")
 	command.Flags().BoolVar(&f.removeOrphans, "remove-orphans", false, "delete the services that the Compose file no longer has")
 	command.Flags().BoolVarP(&f.yes, "yes", "y", false, "do not ask for confirmation")
+	a.RegisterGrace(command)
 	return command
 }
 
@@ -164,8 +169,9 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 	}
 
 	a.Talk("%s", toDelete.warning(project.Name))
+	isDockersScript := a.Dialect == client.DialectCompose && !a.IsInteractive() // Compose has no --yes there
 	switch {
-	case f.yes, toDelete.isEmpty() && !a.IsInteractive():
+	case f.yes, isDockersScript, toDelete.isEmpty() && !a.IsInteractive():
 	case !a.IsInteractive():
 		return exit.Errorf(exit.Usage, "nothing was changed\n  To confirm without a terminal, use --yes.")
 	default:
@@ -176,6 +182,10 @@ func (f *downFlags) deleteAll(ctx context.Context, a *client.App, project client
 
 	// A live directory outlasts its project, but its periodic snapshots end here.
 	err = a.With(func(s *client.Session) error {
+		if a.Grace != 0 { // a deletion cannot carry one
+			return stop(ctx, s, plan.Down, members, f.wait)
+		}
+
 		volumes.SnapshotLive(ctx, s, members)
 		return nil
 	})

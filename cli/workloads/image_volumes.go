@@ -131,12 +131,13 @@ func (p *placedProject) applyAliases() {
 	}
 }
 
-// missingVolumes returns the external volumes of a service that the cluster lacks.
+// missingVolumes returns the external volumes of a service that the cluster lacks, and that Docker does not have empty.
 func (p *placedProject) missingVolumes(spec *workload.Spec) (names []string) {
 	mounts := p.VolumeMounts()
 	for _, v := range spec.Volumes {
 		isExternal := slices.ContainsFunc(mounts, func(m compose.VolumeMount) bool { return m.Name == v.Name && m.IsExternal })
-		if isExternal && slices.Contains(p.placed, v.Name) && p.groups[v.Name] == "" {
+		isNew := slices.Contains(p.placed, v.Name) && p.groups[v.Name] == ""
+		if isExternal && isNew && !p.docker.hasEmptyVolume(p.Project, v.Name) {
 			names = append(names, v.Name)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -284,6 +285,7 @@ The published ports of a stopped service are free for the host's own programs.` 
 	})
 
 	command.Long = strings.Replace(command.Long, deploy.WaitHelp, "With --wait, the command also waits until the instances of other workloads have exited.", 1)
+	a.RegisterGrace(command)
 	return command
 }
 
@@ -302,6 +304,10 @@ func stop(ctx context.Context, s *client.Session, action plan.Action, keys []str
 	if err := cmp.Or(err, earlier); err != nil {
 		return err
 	}
+
+	if s.App.Timeout == 0 && wait.Timeout > 0 { // the default must outlast a long grace
+		wait.Timeout += s.App.Grace.Or(0)
+	}
 	if err := wait.For(ctx, s, keys); err != nil {
 		return err
 	}
@@ -316,7 +322,8 @@ func stop(ctx context.Context, s *client.Session, action plan.Action, keys []str
 // StartCommand returns `colloid start`.
 func StartCommand(a *client.App) *cobra.Command {
 	var wait deploy.WaitFlags
-	return lifecycleCommand(a, &wait, &cobra.Command{
+	var waitSeconds uint32
+	command := lifecycleCommand(a, &wait, &cobra.Command{
 		Use:   "start [SERVICE|PROJECT...]",
 		Short: "Start services that were stopped",
 		Long: `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again,
@@ -324,9 +331,14 @@ and so does a job that has failed, or a stopped job of a Compose file. A Compose
 After "colloid down", a service starts only if you name it or its project.` + containerHelp + lifecycleHelp,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
+			wait.Timeout = cmp.Or(time.Duration(waitSeconds)*time.Second, wait.Timeout)
 			return act(command.Context(), a, plan.Start, names, wait)
 		},
 	})
+
+	command.Flags().Uint32Var(&waitSeconds, "wait-timeout", 0, "like --timeout, in `SECONDS`")
+	command.MarkFlagsMutuallyExclusive("wait-timeout", "timeout")
+	return command
 }
 
 // RestartCommand returns `colloid restart`.
@@ -356,6 +368,7 @@ replaces the replica in the meantime. Host policy must allow this, as for "collo
 	})
 
 	command.Flags().Bool("no-deps", false, "do not restart dependent services, which is the default")
+	a.RegisterGrace(command)
 	return command
 }
 
@@ -377,6 +390,10 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait deploy
 }
 
 func restartInPlace(ctx context.Context, a *client.App, name string, wait deploy.WaitFlags) error {
+	if a.Grace != 0 {
+		a.TalkOnce("warning: a single replica gets its stop_grace_period, and not the time of -t")
+	}
+
 	before, err := instances.Restart(ctx, a, name)
 	if err != nil {
 		return err

@@ -27,6 +27,7 @@ type instanceRow struct {
 	api.InstanceInfo
 
 	project, service string
+	isPaused         bool // see workload.Stop
 	hasHealthCheck   bool
 	unhealthyAfter   time.Duration // see api.WorkloadStatus; 0 for never
 }
@@ -52,7 +53,7 @@ func PsCommand(a *client.App) *cobra.Command {
 		Use:   "ps [SERVICE|PROJECT...]",
 		Short: "List containers",
 		Long: `Lists the containers of the Compose project in the working directory, or else those of all projects. The table also
-shows the containers that are about to start. STATUS, --status and --filter are as in Docker Compose. --format takes no template.
+shows the containers that are about to start. STATUS, --status, --filter and --format are as in Docker Compose.
 
 The commands logs, exec and cp accept the names in the table. A number always means the same
 replica: db/1 has the volume db-1. A replica without an instance is listed as missing. A replica that is being
@@ -76,7 +77,7 @@ counts how often Colloid has stopped the replica, as for an update or a move; th
 	set.BoolVarP(&f.all, "all", "a", false, "also list the containers that have exited or were stopped")
 	set.StringArrayVar(&f.states, "status", nil, "list only the containers in this `STATE`: "+strings.Join(dockerStates, ", "))
 	set.StringArrayVar(&f.filters, "filter", nil, "`status=STATE`, like --status")
-	set.StringVar(&f.composeFormat, "format", "table", "table, or json for one line with Docker Compose's fields for each container")
+	set.StringVar(&f.composeFormat, "format", "table", "table, json, or a template with Docker Compose's fields, such as '{{.Name}} {{.State}}'")
 	command.MarkFlagsMutuallyExclusive("format", "output")
 	set.BoolVarP(&f.allProjects, "all-projects", "A", false, "ignore the Compose file in the working directory")
 	set.BoolVarP(&f.quiet, "quiet", "q", false, "print only the names of the running containers")
@@ -110,8 +111,8 @@ func (f psFlags) list(s *client.Session, names []string) error {
 	case f.quiet || f.services:
 		f.printNames(a, rows)
 		return nil
-	case f.composeFormat == "json":
-		return printContainers(a, rows, specs)
+	case f.composeFormat != "table":
+		return printContainers(a, f.composeFormat, rows, specs)
 	}
 
 	err = printInstances(a.Output, rows)
@@ -151,7 +152,7 @@ func (f psFlags) selected(s *client.Session, names []string) (*api.Status, error
 func (f psFlags) specs(s *client.Session, status *api.Status) (map[string]*workload.Spec, error) {
 	hasStopped := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Stopped })
 	showsStopped := hasStopped && (f.all || len(f.states) > 0)
-	if !showsStopped && f.composeFormat != "json" && s.App.Dialect == client.DialectColloid {
+	if !showsStopped && f.composeFormat == "table" && s.App.Dialect == client.DialectColloid {
 		return nil, nil
 	}
 
@@ -168,7 +169,8 @@ func (f psFlags) rows(a *client.App, status *api.Status, specs map[string]*workl
 		isDown := specs[w.Key] != nil && specs[w.Key].Down // it has no container
 		if w.Stopped && len(w.Instances) == 0 && !isDown {
 			r := client.Replica{Key: w.Key, Info: api.InstanceInfo{State: stateStopped}}
-			rows = append(rows, instanceRow{Name: r.Name(), Workload: w.Key, Image: w.Image, Current: true, InstanceInfo: r.Info})
+			isPaused := specs[w.Key] != nil && specs[w.Key].Paused
+			rows = append(rows, instanceRow{Name: r.Name(), Workload: w.Key, Image: w.Image, Current: true, InstanceInfo: r.Info, isPaused: isPaused})
 		}
 	}
 
@@ -188,7 +190,7 @@ func (f psFlags) hides(r instanceRow) bool {
 		return !slices.Contains(f.states, state)
 	case f.all:
 		return false
-	case f.quiet || f.services || f.composeFormat == "json": // a script takes any line for a container that is up
+	case f.quiet || f.services || cmp.Or(f.composeFormat, "table") != "table": // a script takes any line for a container that is up
 		return state != dockerRunning && state != dockerPaused && state != dockerRestarting
 	case f.format == client.FormatJSON:
 		return r.State == stateStopped

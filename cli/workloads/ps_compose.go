@@ -2,7 +2,6 @@ package workloads
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -10,6 +9,8 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/docker/commands"
+	"colloid.net/cli/docker/templates"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/internal/workload"
@@ -44,13 +45,16 @@ func (f *psFlags) parseComposeFlags() error {
 		}
 	}
 
-	if f.composeFormat != "table" && f.composeFormat != "json" {
-		return exit.Errorf(exit.Usage, "ps does not support templates in --format\n  Use --format json, and select the fields with jq.")
+	if f.composeFormat != "table" && f.composeFormat != "json" && !strings.Contains(f.composeFormat, "{{") {
+		return exit.Errorf(exit.Usage, "--format is %.40q, expected table, json or a template", f.composeFormat)
 	}
 	return nil
 }
 
 func (r instanceRow) dockerState() string {
+	if r.isPaused {
+		return dockerPaused
+	}
 	if r.Finishing {
 		return dockerRemoving // a script expects one container after `up -d`
 	}
@@ -120,23 +124,27 @@ type container struct {
 	State, Health, Status  string
 	ExitCode               int // -1 if it is unknown
 	Ports                  string
-	Publishers             []publisher
+	Publishers             []Publisher
 }
 
-type publisher struct {
+// Publisher is a published port of a container.
+type Publisher struct {
 	URL                       string
 	TargetPort, PublishedPort uint16
 	Protocol                  string
 }
 
-func printContainers(a *client.App, rows []instanceRow, specs map[string]*workload.Spec) error {
-	encoder := json.NewEncoder(a.Output)
-	encoder.SetEscapeHTML(false)
+func printContainers(a *client.App, text string, rows []instanceRow, specs map[string]*workload.Spec) error {
+	format, err := templates.New(text)
+	if err != nil {
+		return exit.Errorf(exit.Usage, "--format: %w", err)
+	}
 
+	var lines []string
 	for _, r := range rows {
 		c := container{
 			ID: r.Name, Name: r.Name, Names: r.Name, Image: r.Image, Project: r.project, Service: r.service,
-			State: r.dockerState(), Health: r.dockerHealth(), Status: r.dockerStatus(), Publishers: []publisher{},
+			State: r.dockerState(), Health: r.dockerHealth(), Status: r.dockerStatus(), Publishers: []Publisher{},
 		}
 		if c.State == dockerExited {
 			c.ExitCode = *cmp.Or(r.ExitCode, new(-1))
@@ -145,11 +153,13 @@ func printContainers(a *client.App, rows []instanceRow, specs map[string]*worklo
 			c.addDefinition(spec)
 		}
 
-		if err := encoder.Encode(c); err != nil {
-			return err
+		line, err := format.Render(c)
+		if err != nil {
+			return exit.Errorf(exit.Failed, "--format: %w\n  The fields are %s.", err, commands.ComposePsFields)
 		}
+		lines = append(lines, line)
 	}
-	return nil
+	return format.Print(a.Output, lines)
 }
 
 func (c *container) addDefinition(spec *workload.Spec) {
@@ -163,7 +173,7 @@ func (c *container) addDefinition(spec *workload.Spec) {
 
 		address := cmp.Or(port.BoundTo(), netip.IPv4Unspecified())
 		protocol := map[workload.Protocol]string{workload.TCP: "tcp", workload.UDP: "udp"}[port.Protocol]
-		c.Publishers = append(c.Publishers, publisher{address.String(), port.Container, port.Host, protocol})
+		c.Publishers = append(c.Publishers, Publisher{address.String(), port.Container, port.Host, protocol})
 		texts = append(texts, fmt.Sprintf("%s->%d/%s", netip.AddrPortFrom(address, port.Host), port.Container, protocol))
 	}
 	c.Ports = strings.Join(texts, ", ")

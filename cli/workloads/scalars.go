@@ -11,8 +11,9 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// checkScalars refuses the values that YAML alters, except those that a service among stored already has.
-func checkScalars(a *client.App, project *compose.Project, stored map[string]*workload.Spec) error {
+// checkScalars refuses the values that YAML alters, except those that a service already has, among stored or under Docker.
+// docker may be nil.
+func checkScalars(a *client.App, project *compose.Project, stored map[string]*workload.Spec, docker *localDocker) error {
 	var problems []string
 	for _, scalar := range project.AlteredScalars() {
 		key := deploy.KeyOf(stored, scalar.Workload)
@@ -25,6 +26,7 @@ func checkScalars(a *client.App, project *compose.Project, stored map[string]*wo
 			}
 		}
 
+		isDeployed = isDeployed || (key == "" && docker.hasScalar(project, scalar))
 		if !isDeployed && !slices.Contains(problems, scalar.Problem) {
 			problems = append(problems, scalar.Problem)
 		}

@@ -28,8 +28,8 @@ type upFlags struct {
 	logs  logs.Follower
 	move  moveFlags
 
-	detach, noStart, recreate, recreateDependencies bool
-	waitSeconds                                     uint32
+	detach, noStart, noRecreate, recreate, recreateDependencies bool
+	waitSeconds                                                 uint32
 }
 
 // UpCommand returns `colloid up`.
@@ -68,6 +68,9 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 			if err := f.parse(a, command, &f.files); err != nil {
 				return err
 			}
+			if f.noRecreate {
+				return f.runWithoutRecreating(command.Context(), a)
+			}
 			if !a.AutomaticUntil.IsZero() && !f.DryRun && !f.noStart {
 				return f.runAutomatic(command.Context(), a)
 			}
@@ -86,6 +89,7 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 	set.BoolVar(&f.build.never, "no-build", false, "do not build an image, even if it is missing")
 	set.BoolVar(&f.files.noDependencies, "no-deps", false, "leave the dependencies of the named services as they are")
 	set.BoolVar(&f.noStart, "no-start", false, "deploy the services that do not run, and leave them stopped")
+	set.BoolVar(&f.noRecreate, "no-recreate", false, "only start the services that have containers, and deploy the others")
 	set.BoolVar(&f.recreate, "force-recreate", false, "make new containers even if nothing has changed")
 	set.BoolVar(&f.recreateDependencies, "always-recreate-deps", false, "make new containers for the dependencies of the named services")
 	set.StringToIntVar(&f.files.scale, "scale", nil, "run `SERVICE=NUMBER` containers; may be repeated")
@@ -95,6 +99,10 @@ Each change is a release, which "colloid rollback" can undo. "colloid help apply
 	set.Lookup("adopt-paths").Hidden = true
 	f.move.register(a, command)
 	a.RegisterAccept(command, accept.BehindEdge)
+	a.RegisterGrace(command)
+	for _, other := range []string{"force-recreate", "always-recreate-deps", "renew-anon-volumes"} {
+		command.MarkFlagsMutuallyExclusive("no-recreate", other)
+	}
 	command.MarkFlagsMutuallyExclusive("build", "no-build")
 	command.MarkFlagsMutuallyExclusive("wait", "no-start")
 	command.MarkFlagsMutuallyExclusive("wait-timeout", "timeout")

@@ -95,7 +95,7 @@ func recordSpecs(t *testing.T, path string) {
 
 	add("job.once", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever,
 		Run: 3, Client: ClientDigest("token"), FilesOf: "stateful.redis"}).Text = ""
-	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedReplicas: 2, Generation: 4}).Text = ""
+	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedReplicas: 2, Generation: 4, Paused: true, Grace: GraceOf(30)}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedEveryCell: true, Down: true}).Text = ""
 	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1,
 		Edition: 1, Direct: true, Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, LastCells: []uint64{3}, MovedImage: MovedImage{Digest: [32]byte{6}},

@@ -18,7 +18,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
 	instance.dropEdit()
 	instance.Replicas = 0
-	instance.Stop = Stop{}
+	instance.Stop, instance.Grace = Stop{}, 0
 	instance.HasImplicitVolumes = false
 	instance.clearReplication()
 	instance.Priority = 0

@@ -149,6 +149,8 @@ var recordCodecs = []recordCodec{
 	textRecord(0xf9, func(s *Spec) *string { return &s.FilesOf }),
 	textRecord(0xfa, func(s *Spec) *string { return &s.ProjectSpelling }),
 	flagRecord(0xfb, func(s *Spec) *bool { return &s.Down }),
+	numberRecord(0xfc, func(s *Spec) *uint16 { return (*uint16)(&s.Grace) }),
+	flagRecord(0xfd, func(s *Spec) *bool { return &s.Paused }),
 }
 
 func codecOf(kind byte) *recordCodec {

@@ -1,5 +1,7 @@
 package workload
 
+import "time"
+
 // State is the part of a [Spec] that programs keep. The configuration text has no keys for it, and it outlasts a change of the
 // definition: see [Spec.Inherit].
 type State struct {
@@ -18,6 +20,8 @@ type State struct {
 	// Direct gives a proxy its ProxyPorts as ordinary published ports, in front of the edges. The cluster then has no routes.
 	Direct bool
 	Stop
+	// Grace applies to the instances that the write of this spec ends, in place of their StopGraceSeconds. The next write resets it.
+	Grace Grace
 	// MovedImage lasts for as long as the definition names the same image.
 	MovedImage MovedImage
 
@@ -47,9 +51,30 @@ type Stop struct {
 	StoppedEveryCell bool
 	// Down is set by `colloid down`. Under Docker Compose, the service would have no container to start or to restart.
 	Down bool
+	// Paused is set by `colloid pause`. Under Docker, the service's containers would still be listed as up.
+	Paused bool
 	// LastCells holds the ID of the cell on which each replica ran before it was last stopped, or 0. That cell has its
 	// files, so it starts there if it can.
 	LastCells []uint64
+}
+
+// Grace is the time that one command gives instances to stop, as with `colloid stop -t`. The zero value means that it has set none.
+type Grace uint16
+
+// GraceOf returns the grace of some seconds. As in Docker, 0 kills at once, and a negative number waits for as long as possible.
+func GraceOf(seconds int) Grace {
+	if seconds < 0 || seconds > StopGraceSecondsMax {
+		seconds = StopGraceSecondsMax
+	}
+	return Grace(seconds + 1)
+}
+
+// Or returns the length of the grace, or another if there is none.
+func (g Grace) Or(other time.Duration) time.Duration {
+	if g == 0 {
+		return other
+	}
+	return time.Duration(min(g-1, StopGraceSecondsMax)) * time.Second
 }
 
 // Inherit gives a new definition the state of the spec that it replaces. A definition without replicas leaves a stopped workload

@@ -444,6 +444,16 @@ func graceOf(actual *runstate.Actual) time.Duration {
 	return cmp.Or(actual.Grace, runstate.GraceDefault)
 }
 
+// stopGrace returns the grace period for a stop of an instance. A command may have set one for the instances that its write ends. That
+// does not apply to an instance which moves to another cell, or which an automatic rollback ends.
+func stopGrace(view *workloadView, l *localInstance) time.Duration {
+	own := graceOf(&l.actual)
+	if view.spec == nil || view.held || (view.spec.Replicas > 0 && l.digest == view.digest) {
+		return own
+	}
+	return view.spec.Grace.Or(own)
+}
+
 // command sends runnerd the outstanding commands for a workload's instances, and repeats those without an answer.
 func (sv *supervisor) command(view *workloadView) {
 	delete(sv.views.crowded, view) // makeRoom sets it again if a start still has to wait
@@ -490,7 +500,7 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action ru
 	case mustStop && sv.awaitsClients(view, l):
 		return action, false
 	case mustStop || dismiss:
-		action.Kind, action.Grace = runstate.Stop, graceOf(&l.actual)
+		action.Kind, action.Grace = runstate.Stop, stopGrace(view, l)
 	case l.starting && (l.unrecorded || !sv.elapsed(view, l.notBefore, 0)):
 		return action, false // the disk and the peers must learn of its revision first; see writeAhead
 	case l.starting && sv.makeRoom(view, l):

@@ -22,6 +22,8 @@ var otherFiles = map[string]string{
 	"cli/edits/host.go":             "the host's records and its pinned key",
 	"cli/asroot/lock_linux.go":      "the host's locks",
 	"cli/docker/engine/":            "Docker's settings",
+	"cli/docker/link/questions.go":  "the kernel's list of a process's cgroups",
+	"cli/docker/link/route.go":      "the files that the operator names with docker exec --env-file",
 	"cli/docker/move/":              "the kernel's tables of sockets and addresses",
 	"cli/docker/units/":             "the files of systemd's units, of which it shows only calls of Compose",
 	"cli/client/link_key.go":        "the CLI's own directories",

@@ -84,6 +84,7 @@ var layers = [][]string{
 	{"cli/accept", "cli/asroot", "cli/firewall"},
 	{"cli/filetree", "cli/docker/engine"},
 	{"cli/docker/movedlist", "cli/docker/units"},
+	{"cli/docker/commands", "cli/docker/templates"},
 	{"cli/images/builder"},
 	{"cli/compose"},
 	{"addons/console"},

@@ -45,9 +45,9 @@ WantedBy=multi-user.target
 const oddUnit = `[Service]
 Type=oneshot
 ExecStartPre=-docker compose -f /srv/shop/compose.yaml pull --policy always
-ExecStartPre=docker compose --project-directory /srv/shop rm
+ExecStartPre=docker compose --project-directory /srv/shop push
 ExecStart=/bin/sh -c "cd /srv/shop && /usr/libexec/docker/cli-plugins/docker-compose up -d"
-ExecStop=docker compose -p shop stop -t 30
+ExecStop=docker compose -p shop exec -d web sync
 ExecStopPost=sudo docker compose -p shop down
 
 [Install]
@@ -101,7 +101,7 @@ func (h linkedServer) moveShop() {
 
 	h.asRoot("systemctl restart " + shopUnit)
 	h.install("/etc/systemd/system/odd.service", oddUnit)
-	said = h.expectAs("root", 2, "systemctl enable odd; "+move, "through sudo", "calls /usr/libexec/docker", "no command rm", "does not support -t")
+	said = h.expectAs("root", 2, "systemctl enable odd; "+move, "through sudo", "calls /usr/libexec/docker", "compose push", "exec -d")
 	h.t.Log(said)
 	if strings.Contains(said, "--policy") {
 		h.t.Error("a command that may fail refuses the move")

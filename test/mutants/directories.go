@@ -29,7 +29,7 @@ var directoryMutants = []mutant{
 	{
 		name:  "directories-detached-container-gets-a-volume",
 		file:  "cli/docker/link/volumes.go",
-		edits: []edit{{`command == "run" && isInForeground(arguments)`, `command == "run"`}},
+		edits: []edit{{`!line.IsInForeground()`, `command != "run"`}},
 		suite: suite{"cli/docker/link", "TestOnlyAForegroundRun"},
 	},
 	{

@@ -41,8 +41,8 @@ var moveMutants = []mutant{
 	},
 	{
 		name:  "move-reach-link-takes-a-file-after-the-command",
-		file:  "cli/docker/link/compose_flags.go",
-		edits: []edit{{`"h,help dry-run "`, `"h,help dry-run file= "`}},
+		file:  "cli/docker/commands/compose.go",
+		edits: []edit{{`"f,follow index= no-color`, `"file= f,follow index= no-color`}},
 		suite: suite{"cli/docker/link", "TestComposeRoutes"},
 	},
 	{

@@ -41,6 +41,11 @@ func New(address string, getenv func(string) string, root *asroot.Runner) *Clien
 	return &Client{Address: address, getenv: getenv, root: root, needsRoot: needsRoot}
 }
 
+// Unprivileged returns a client that never asks for sudo. It suits a question that can do without an answer.
+func Unprivileged(address string, getenv func(string) string) *Client {
+	return New(address, getenv, &asroot.Runner{IsRoot: true})
+}
+
 // Ping returns an error unless the engine answers.
 func (e *Client) Ping(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
@@ -227,6 +232,12 @@ func (e *Client) Image(ctx context.Context, name string) (*Image, error) {
 		return nil, failure
 	}
 	return nil, nil
+}
+
+// Images describes those of some images that Docker has.
+func (e *Client) Images(ctx context.Context, names ...string) (found []Image, err error) {
+	err = e.inspect(ctx, &found, "image", append([]string{"--"}, names...))
+	return found, err
 }
 
 // String implements images.Store.

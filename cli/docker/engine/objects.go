@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Labels of Docker's objects.
@@ -137,7 +138,9 @@ func IsAnonymous(volume string) bool { return anonymousName.MatchString(volume) 
 // Image is a part of the output of `docker image inspect`.
 type Image struct {
 	ID, Architecture string
-	RepoDigests      []string // REPOSITORY@DIGEST
+	RepoTags         []string
+	RepoDigests      []string                        // REPOSITORY@DIGEST
+	Metadata         struct{ LastTagTime time.Time } // zero for an image that the classic store has only pulled
 	Config           struct {
 		Labels  map[string]string
 		Volumes map[string]struct{}

@@ -84,6 +84,7 @@ func entryToAdd(ctx context.Context, s *client.Session, project *compose.Project
 	}
 
 	entry := &movedlist.Project{Name: project.Spelling, Directory: project.Model().WorkingDir, Engine: docker.Address, Containers: project.Containers()}
+	entry.Files = project.AbsoluteFiles()
 	if err := checkNames(entry, list, containers); err != nil {
 		return nil, err
 	}

@@ -35,6 +35,7 @@ func TestAnAutomaticCallEndsNoContainer(t *testing.T) {
 	for _, line := range []string{
 		"docker compose -p forge down", "docker compose -p album down -v -t 30", "docker-compose -p forge stop server", "docker compose -p forge kill",
 		"docker compose -p forge rm -fv", "docker stop -t 5 forge album_db", "docker kill -s TERM forge", "docker container rm -f forge",
+		"docker pause forge", "docker compose -p forge pause", "docker stop -s HUP forge",
 	} {
 		for _, occasion := range []units.Occasion{units.Restart, units.Shutdown} {
 			if status, runs := answer(t, occasion, line); status != exit.OK || len(runs) > 0 {

@@ -6,10 +6,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
+	"colloid.net/cli/docker/commands"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
@@ -22,38 +24,25 @@ type identity struct {
 	isAbove   bool // the Compose file is in a parent of the working directory, where Colloid would not look
 }
 
-// otherComposeCommands has the remedies for the commands of Docker Compose whose names mean something else in the CLI.
-var otherComposeCommands = map[string]string{
-	"events":  "Use `colloid events`.",
-	"images":  "Use `colloid ps`, which shows the image of each container.",
-	"top":     "Use `colloid stats`, or run ps with `colloid exec`.",
-	"volumes": "Use `colloid volumes`.",
-}
-
 func (r *router) compose(target engine.Flags, arguments []string) []step {
-	var f client.ProjectFlags
-	line := commandLine{FlagSet: newFlags()}
-	line.StringArrayVarP(&f.Files, "file", "f", nil, "")
-	line.StringVarP(&f.Name, "project-name", "p", "", "")
-	line.StringArrayVar(&f.EnvFiles, "env-file", nil, "")
-	line.StringVar(&f.Directory, "project-directory", "", "")
-	line.StringVarP(&target.Host, "host", "H", target.Host, "")
-	line.StringVarP(&target.Context, "context", "c", target.Context, "")
-	addFlags(line.FlagSet, "profile= ansi= progress= parallel= no-ansi compatibility dry-run all-resources verbose h,help v,version")
-
 	// After an unknown flag, the project is still that of the flags so far.
-	unknown := line.Parse(arguments)
+	line, unknown := commands.Find("compose").Parse(arguments)
+	f := client.ProjectFlags{
+		Files: line.Values("file"), Name: line.Value("project-name"), EnvFiles: line.Values("env-file"), Directory: line.Value("project-directory"),
+	}
+
 	command := line.Arg(0)
+	target.Host, target.Context = cmp.Or(line.Value("host"), target.Host), cmp.Or(line.Value("context"), target.Context)
 	r.list = r.list.On(target.Address(r.environment.Variable))
 
 	isBare := unknown == nil && command == ""
-	asksForHelp := isBare || command == "help" || line.isSet("help")
-	asksForVersion := line.isSet("version") || (command == "version" && r.hasCompose)
+	asksForHelp := isBare || command == "help" || line.IsSet("help")
+	asksForVersion := line.IsSet("version") || (command == "version" && r.hasCompose)
 	switch {
 	case len(r.list) == 0 || asksForHelp || asksForVersion:
 		return r.unchanged()
 	case command == "ls":
-		return []step{toDocker{r.arguments, "this list lacks the projects that have moved to Colloid; see `colloid ls`"}}
+		return r.listProjects(line.Args()[1:])
 	}
 
 	id := identify(r.environment, f)
@@ -62,10 +51,9 @@ func (r *router) compose(target engine.Flags, arguments []string) []step {
 		project = r.list.InDirectory(id.directory)
 	}
 
-	_, isSupported := composeFlags[command]
 	switch {
 	case project == nil && slices.Contains([]string{"up", "run", "create"}, command):
-		f.Profiles = line.values("profile")
+		f.Profiles = line.Values("profile")
 		if refusal := r.refuseMovedNetwork(command, f, id); refusal != nil {
 			return refusal
 		}
@@ -74,16 +62,37 @@ func (r *router) compose(target engine.Flags, arguments []string) []step {
 		return r.unchanged()
 	case unknown != nil:
 		return refuse("project %s has moved to Colloid, which cannot take these flags: %v", project.Name, unknown)
-	case !isSupported:
-		return refuse("project %s has moved to Colloid, which does not support docker compose %s\n  %s", project.Name, command,
-			cmp.Or(otherComposeCommands[command], "See `colloid --help`."))
+	}
+	return r.composeCommand(line, project, id)
+}
+
+// composeCommand returns the steps for a command of Docker Compose on a moved project. line has the flags before the command.
+func (r *router) composeCommand(line commands.Line, project *movedlist.Project, id identity) []step {
+	const unsupported = "project %s has moved to Colloid, which does not support docker compose %s\n  %s"
+	name := line.Arg(0)
+	c := commands.Find("compose " + name)
+	switch {
+	case c == nil:
+		return refuse(unsupported, project.Name, name, "See `colloid --help`.")
+	case c.Treatment == commands.Refused:
+		return refuse(unsupported, project.Name, name, c.Note)
+	case c.Treatment == commands.Passed && name != "version":
+		return r.unchanged()
 	}
 
-	own, err := parseComposeCommand(command, line.Args()[1:])
+	own, err := c.Parse(slices.Concat(line.Repeat("dry-run"), line.Args()[1:]))
 	if err != nil {
-		return refuse("docker compose %s: %v\n  Project %s has moved to Colloid. For Colloid's own flags, run `colloid` itself.", command, err, project.Name)
+		return refuse("docker compose %s: %v\n  Project %s has moved to Colloid. For Colloid's own flags, run `colloid` itself.", name, err, project.Name)
 	}
-	return []step{sparing(composeStep(line, own, project, id), command, own.value("signal"), project.Name)}
+	if f := own.FlagWith(commands.Refused); f != nil {
+		return refuse(unsupported, project.Name, name+" --"+f.Name, f.Note)
+	}
+
+	isDockers := own.FlagWith(commands.Passed) != nil && name != "version"
+	if isDockers || (own.IsSet("help") && !c.IsInColloid()) {
+		return r.unchanged()
+	}
+	return []step{sparing(composeStep(line, own, project, id), name, own.Value("signal"), project.Name)}
 }
 
 // refuseMovedNetwork refuses to start a project of Docker in a network whose other members have moved, or returns nil. A site
@@ -109,26 +118,73 @@ func (r *router) refuseMovedNetwork(command string, f client.ProjectFlags, id id
 }
 
 // composeStep returns the step that runs a command of Docker Compose on a moved project. own has the flags after the command.
-func composeStep(line, own commandLine, project *movedlist.Project, id identity) step {
-	flags := line.repeat("file", "project-name", "env-file", "project-directory", "profile", "ansi", "progress", "parallel",
-		"no-ansi", "compatibility", "dry-run", "all-resources", "verbose")
+func composeStep(line, own commands.Line, project *movedlist.Project, id identity) step {
+	flags := line.Repeat("file", "project-name", "env-file", "project-directory", "profile", "ansi", "no-ansi", "verbose")
 	if id.isAbove {
 		flags = append(flags, "--project-directory="+id.directory)
 	}
+	if line.IsSet("dry-run") {
+		flags = append(flags, "--dry-run")
+	}
+
+	inColloid := func(command string, arguments ...string) toColloid {
+		return toColloid{dialect: client.DialectCompose, arguments: slices.Concat([]string{command}, flags, arguments)}
+	}
 
 	command, arguments := line.Arg(0), line.Args()[1:]
-	if command == "version" {
-		flags = nil
+	switch command {
+	case "version": // Docker Compose is not installed
+		return toColloid{dialect: client.DialectCompose, arguments: line.Args()}
+	case "create":
+		return inColloid("up", append([]string{"--no-start"}, arguments...)...)
+	case "pull":
+		return pullInDocker{inColloid(command, arguments...), project}
+	case "images", "port", "top", "wait":
+		return askServices(own, project, inColloid("down", "--yes"))
 	}
 
-	run := toColloid{dialect: client.DialectCompose, arguments: slices.Concat([]string{command}, flags, arguments)}
-	switch {
-	case command == "down" && own.isSet("volumes"):
-		return withoutOldVolumes{run, project}
-	case command == "pull":
-		return pullInDocker{run, project}
+	if command == "down" && own.IsSet("volumes") && own.NArg() == 0 {
+		return withoutOldVolumes{inColloid(command, arguments...), project}
 	}
-	return run
+	return inColloid(command, arguments...)
+}
+
+// askServices returns the step for a command of Docker Compose that the link answers itself. down stops the project.
+func askServices(own commands.Line, project *movedlist.Project, down step) step {
+	services := own.Args()
+	if own.Command.Name == "compose port" {
+		if own.NArg() != 2 {
+			return refuse("docker compose port needs a service and a port")[0]
+		}
+		services = services[:1]
+	}
+
+	for _, service := range services {
+		if !slices.ContainsFunc(project.Containers, func(c movedlist.Container) bool { return c.Service == service }) {
+			return refusal{exit.Errorf(exit.Failed, "project %s has no container of a service %.80s\n  See `colloid moved`.", project.Name, service)}
+		}
+	}
+
+	selected := *project
+	selected.Containers = slices.DeleteFunc(slices.Clone(project.Containers), func(c movedlist.Container) bool {
+		isOtherReplica := own.Changed("index") && own.Value("index") != "0" && own.Value("index") != strconv.Itoa(c.Number)
+		return isOtherReplica || (len(services) > 0 && !slices.Contains(services, c.Service))
+	})
+
+	containers := movedlist.List{selected}
+	switch own.Command.Name {
+	case "compose images":
+		return imageList{containers: containers, format: own.Value("format"), isQuiet: own.IsSet("quiet")}
+	case "compose port":
+		return portList{containers: containers, port: own.Arg(1) + "/" + cmp.Or(own.Value("protocol"), "tcp"), isCompose: true}
+	case "compose top":
+		return processList{containers: containers, isCompose: true}
+	}
+
+	if !own.IsSet("down-project") {
+		down = nil
+	}
+	return exitWait{containers: containers, isCompose: true, then: down}
 }
 
 // withoutOldVolumes runs a step only once Docker has none of a project's volumes. Until then, `docker compose down -v` may well
@@ -190,7 +246,7 @@ func identify(environment client.Environment, f client.ProjectFlags) identity {
 
 // mentionsOf returns the volumes and containers that a project of Docker uses in any profile. Its file may call a volume of a
 // moved project external.
-func mentionsOf(environment client.Environment, f client.ProjectFlags, id identity) (m mentions) {
+func mentionsOf(environment client.Environment, f client.ProjectFlags, id identity) (m commands.Mentions) {
 	f.Profiles = []string{"*"}
 	file := load(environment, f, id)
 	if file == nil {
@@ -198,13 +254,13 @@ func mentionsOf(environment client.Environment, f client.ProjectFlags, id identi
 	}
 
 	for _, volume := range file.Model().Volumes {
-		m.volumes = append(m.volumes, volume.Name)
+		m.Volumes = append(m.Volumes, commands.Mention{Name: volume.Name})
 	}
 	for _, service := range file.Model().Services {
 		for _, source := range append(service.VolumesFrom, service.NetworkMode) {
 			if rest, isContainer := strings.CutPrefix(source, "container:"); isContainer {
 				name, _, _ := strings.Cut(rest, ":")
-				m.containers = append(m.containers, name)
+				m.Containers = append(m.Containers, commands.Mention{Name: name})
 			}
 		}
 	}

@@ -4,37 +4,34 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/spf13/pflag"
-
+	"colloid.net/cli/docker/commands"
 	"colloid.net/cli/exit"
 	"colloid.net/test/clitest"
 )
 
-// If the two disagreed about a flag's value, a word that the link has let pass could become one of Colloid's own flags.
-func TestTheLinkAndTheCLIAgreeOnWhichFlagsHaveValues(t *testing.T) {
-	known := 0
-	for command := range composeFlags {
-		line, _ := parseComposeCommand(command, nil)
-		line.VisitAll(func(f *pflag.Flag) {
-			spellings := []string{"--" + f.Name}
-			if f.Shorthand != "" {
-				spellings = append(spellings, "-"+f.Shorthand)
+// The link passes these flags on. If the two disagreed about a flag's value, a word that the link has let pass could become one of
+// Colloid's own flags.
+func TestTheCLITakesEachFlagThatTheTablePromises(t *testing.T) {
+	for _, c := range commands.All() {
+		name, isCompose := strings.CutPrefix(c.Name, "compose ")
+		if name == "create" {
+			name = "up"
+		} else if !c.IsInColloid() || name == "ls" {
+			continue
+		}
+
+		for _, f := range c.EachFlag() {
+			if !isCompose || f.Treatment == commands.Refused || f.Treatment == commands.Passed {
+				continue
 			}
 
-			for _, flag := range spellings {
-				r := clitest.Run("", nil, command, "--help", flag)
-				isSwitch, needsValue := r.Exit == exit.OK, strings.Contains(r.Errors, "needs an argument")
-				if (isSwitch && f.NoOptDefVal == "") || (needsValue && f.NoOptDefVal != "") {
-					t.Errorf("%s %s: the CLI takes a value: %v", command, flag, needsValue)
-				}
-				if needsValue {
-					known++
+			for _, flag := range []string{"--" + f.Name, "-" + f.Shorthand} {
+				r := clitest.Run("", nil, name, "--help", flag)
+				isTaken := (r.Exit == exit.OK && !f.TakesValue) || (strings.Contains(r.Errors, "needs an argument") && f.TakesValue)
+				if flag != "-" && !isTaken {
+					t.Errorf("%s %s: exit %d, %s", name, flag, r.Exit, r.Errors)
 				}
 			}
-		})
-	}
-
-	if known == 0 {
-		t.Error("no flag of the CLI was recognized")
+		}
 	}
 }

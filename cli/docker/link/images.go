@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/docker/commands"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/images"
 	"colloid.net/cli/images/builder"
@@ -30,25 +31,23 @@ type imageChange struct {
 
 func (r *router) changeImages(command string, arguments []string) []step {
 	change := imageChange{list: r.list, arguments: r.arguments, isLoad: command == "load", isPull: command == "pull"}
-	line := commandLine{FlagSet: newFlags()}
-	line.SetInterspersed(true)
-	line.ParseErrorsAllowlist.UnknownFlags = true
-
+	flags := "a,author= c,change= m,message= platform= p,pause no-pause q,quiet all-tags disable-content-trust"
 	if command == "build" {
-		addFlags(line.FlagSet, "t,tag= q,quiet help")
-	} else {
-		addFlags(line.FlagSet, "a,author= c,change= m,message= platform= p,pause no-pause q,quiet all-tags disable-content-trust help")
+		flags = "t,tag= q,quiet"
 	}
+
+	// The table has only the commands that take a container. Of these, the link needs only enough flags to find the images.
+	syntax := commands.Command{Name: command, Treatment: commands.Passed, Flags: []commands.Flags{{Names: flags}}}
 	if command == "pull" && (slices.Contains(arguments, "-a") || slices.Contains(arguments, "--all-tags")) {
 		return []step{toDocker{r.arguments, "projects that have moved to Colloid get no image from a pull of all tags; use `docker compose pull`"}}
 	}
 
-	err := line.Parse(arguments)
+	line, err := syntax.Parse(arguments)
 	switch {
-	case err != nil || line.isSet("help"):
+	case err != nil || line.IsSet("help"):
 		return r.unchanged()
 	case command == "build":
-		change.names = line.values("tag")
+		change.names = line.Values("tag")
 	case command == "pull":
 		change.names = line.Args()
 	case line.NArg() == 2:

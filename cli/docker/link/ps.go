@@ -8,10 +8,9 @@ import (
 	"strings"
 	"sync"
 
-	"colloid.net/cli/client"
+	"colloid.net/cli/docker/commands"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
 )
 
@@ -36,22 +35,22 @@ func (r *router) ps(arguments []string) []step {
 		return r.unchanged()
 	}
 
-	l := listing{all: line.isSet("all"), filters: filtersOf(line.values("filter"))}
-	l.docker = slices.Concat(r.global, []string{"ps"}, line.repeat("all", "no-trunc", "filter"))
+	l := listing{all: line.IsSet("all"), filters: filtersOf(line.Values("filter"))}
+	l.docker = slices.Concat(r.global, []string{"ps"}, line.Repeat("all", "no-trunc", "filter"))
 	l.list = withNames(r.list, l.filters["name"])
 	if len(l.list) == 0 {
 		return r.unchanged()
 	}
 
-	format := line.value("format")
-	if line.isSet("quiet") {
+	format := line.Value("format")
+	if line.IsSet("quiet") {
 		format = "{{.ID}}"
 	}
 
 	var err error
 	l.format, err = newFormat(format)
-	if flag := line.refusedFlag(); flag != "" {
-		err = fmt.Errorf("Colloid cannot answer --%s", flag)
+	if flag := line.FlagWith(commands.Refused); flag != nil {
+		err = fmt.Errorf("Colloid cannot answer --%s", flag.Name)
 	}
 	if cause := cmp.Or(err, l.filters.check()); cause != nil {
 		return []step{incomplete{r.arguments, cause}}
@@ -102,7 +101,7 @@ func (l listing) run(r *runner) error {
 	own, colloidErr := l.colloidLines(r)
 	asking.Wait()
 
-	printErr := l.format.print(r.Output, append(dockers, own...))
+	printErr := l.format.Print(r.Output, append(dockers, own...))
 	return cmp.Or(lacking(colloidErr), dockerErr, exit.Wrap("standard output", printErr))
 }
 
@@ -118,7 +117,7 @@ func (l listing) dockerLines(r *runner) (lines []string, err error) {
 		return nil, nil
 	}
 
-	asked := []string{"{{.ID}}", "{{.Names}}", "{{.State}}", l.format.text + recordSeparator}
+	asked := []string{"{{.ID}}", "{{.Names}}", "{{.State}}", l.format.Text + recordSeparator}
 	text, err := r.askDocker(append(l.docker, "--format="+strings.Join(asked, unitSeparator))...)
 	for record := range strings.SplitSeq(text, recordSeparator+"\n") {
 		if record == "" {
@@ -143,17 +142,14 @@ func (l listing) dockerLines(r *runner) (lines []string, err error) {
 
 // colloidLines returns the formatted containers of Colloid that pass the filters. After an error, it goes on with the others.
 func (l listing) colloidLines(r *runner) (lines []string, failure error) {
-	states, failure := r.containerStates(l.list)
-	labels := newLabelSource(r)
-
-	for _, c := range states {
+	containers, failure := r.containers(l.list)
+	for _, c := range containers {
 		// As in Docker, a filter for a state also finds the containers that do not run.
 		if !l.all && len(l.filters["status"]) == 0 && !c.IsUp() {
 			continue
 		}
 
-		project, listed := l.list.Container(c.Name)
-		row := psRow{state: c, label: func(name string) (*string, error) { return labels.find(project, listed, c.Image, name) }}
+		row := psRow{state: c.ContainerState, label: c.label, mounts: c.Mounts}
 		passes, err := l.filters.pass(row)
 		if err != nil || !passes {
 			failure = cmp.Or(failure, err)
@@ -168,12 +164,4 @@ func (l listing) colloidLines(r *runner) (lines []string, failure error) {
 		lines = append(lines, line)
 	}
 	return lines, failure
-}
-
-func (r *runner) containerStates(list movedlist.List) (states []workloads.ContainerState, err error) {
-	err = r.with(func(s *client.Session) error {
-		states, err = workloads.ContainerStates(s, list)
-		return err
-	})
-	return states, err
 }

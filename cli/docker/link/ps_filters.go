@@ -7,13 +7,9 @@ import (
 	"maps"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
-	"colloid.net/cli/client"
-	"colloid.net/cli/compose"
-	"colloid.net/cli/docker/engine"
-	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/docker/commands"
 )
 
 // psFilters has the values of `docker ps --filter` by their keys.
@@ -35,8 +31,8 @@ var imageID = regexp.MustCompile(`^(sha256:)?[0-9a-f]{12,64}$|@sha256:`)
 // check returns an error if Colloid cannot apply one of the filters.
 func (f psFilters) check() error {
 	for _, key := range slices.Sorted(maps.Keys(f)) {
-		if !slices.Contains([]string{"name", "id", "status", "health", "label", "ancestor"}, key) {
-			return fmt.Errorf("Colloid cannot apply the filter %.40q\n  Use name, id, status, health, label or ancestor.", key)
+		if !slices.Contains(strings.Fields(commands.PsFilters), key) {
+			return fmt.Errorf("Colloid cannot apply the filter %.40q\n  The filters are %s.", key, commands.PsFilters)
 		}
 	}
 	if slices.ContainsFunc(f["ancestor"], imageID.MatchString) {
@@ -68,75 +64,12 @@ func (f psFilters) pass(row psRow) (bool, error) {
 			return false, err
 		}
 	}
-	return true, nil
-}
-
-// labelSource finds the labels that Docker would have given a container. The cluster stores none, and the list of moved projects
-// must not, because every user can read that list and a label can hold a password. It reads each file and image once.
-type labelSource struct {
-	runner *runner
-	files  map[string]*compose.Project // by project; nil if it cannot be read
-	images map[string]*engine.Image    // by name; nil if Docker lacks it
-}
-
-func newLabelSource(r *runner) *labelSource {
-	return &labelSource{runner: r, files: map[string]*compose.Project{}, images: map[string]*engine.Image{}}
-}
-
-// find returns the value of a label, or nil if the container has no such label.
-func (s *labelSource) find(project *movedlist.Project, c *movedlist.Container, image, name string) (*string, error) {
-	own := map[string]string{
-		engine.LabelProject: project.Name, engine.LabelService: c.Service, engine.LabelNumber: strconv.Itoa(c.Number),
-		engine.LabelOneOff: "False", engine.LabelDirectory: project.Directory,
-	}
-	if value, exists := own[name]; exists {
-		return &value, nil
-	}
-	if strings.HasPrefix(name, "com.docker.compose.") {
-		return nil, fmt.Errorf("Colloid does not keep the label %.80s", name)
+	if len(f["volume"]) == 0 {
+		return true, nil
 	}
 
-	file := s.fileOf(project)
-	if file == nil || !slices.Contains(file.AllServices(), c.Service) {
-		return nil, fmt.Errorf("cannot read the labels of %s from a Compose file in %s\n"+
-			"  If the file has another name, set COMPOSE_FILE in the project's .env.", c.Name, project.Directory)
-	}
-	if value, exists := file.Model().AllServices()[c.Service].Labels[name]; exists {
-		return &value, nil
-	}
-
-	described := cmp.Or(s.imageOf(project, image), s.imageOf(project, c.Image))
-	if described == nil {
-		return nil, fmt.Errorf("cannot read the labels of the image %s, because Docker does not have it\n"+
-			"  Pull or build that image with docker, or add the label %.80s to the service %s.", image, name, c.Service)
-	}
-	if value, exists := described.Config.Labels[name]; exists {
-		return &value, nil
-	}
-	return nil, nil
-}
-
-func (s *labelSource) fileOf(project *movedlist.Project) *compose.Project {
-	if _, isRead := s.files[project.Name]; !isRead {
-		// The caller's variables may select the files of another project.
-		environment := s.runner.Environment
-		environment.Variable = func(name string) string {
-			if strings.HasPrefix(name, "COMPOSE_") {
-				return ""
-			}
-			return s.runner.Variable(name)
-		}
-
-		flags := client.ProjectFlags{Name: project.Name, Directory: project.Directory, Profiles: []string{"*"}}
-		s.files[project.Name] = load(environment, flags, identity{})
-	}
-	return s.files[project.Name]
-}
-
-func (s *labelSource) imageOf(project *movedlist.Project, name string) *engine.Image {
-	if _, isAsked := s.images[name]; !isAsked {
-		docker := engine.New(project.Engine, s.runner.Variable, s.runner.app().AsRoot())
-		s.images[name], _ = docker.Image(s.runner.ctx, name) // without an answer, find fails
-	}
-	return s.images[name]
+	mounts, err := row.mounts()
+	return slices.ContainsFunc(mounts, func(m mount) bool {
+		return slices.Contains(f["volume"], cmp.Or(m.Name, m.Source)) || slices.Contains(f["volume"], m.Destination)
+	}), err
 }

@@ -3,11 +3,10 @@ package link
 import (
 	"errors"
 	"fmt"
-	"io"
 	"strings"
-	"text/tabwriter"
-	"text/template"
 
+	"colloid.net/cli/docker/commands"
+	"colloid.net/cli/docker/templates"
 	"colloid.net/cli/workloads"
 )
 
@@ -16,43 +15,36 @@ const defaultColumns = "{{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.S
 
 // psFormat is the value of `docker ps --format`.
 type psFormat struct {
-	text    string // the template for one container, without the word table
-	isTable bool
+	templates.Format
 	// isDefault is set for Docker's own columns. People read those, so a dash may stand for what Colloid does not know.
 	isDefault bool
-	template  *template.Template
 }
+
+var errWholeRow = errors.New("Colloid knows only some fields of a container\n  Name the fields that you need, as in --format '{{.Names}} {{.Image}}'.")
 
 func newFormat(text string) (f psFormat, err error) {
 	if text == "json" {
-		return f, errors.New("Colloid knows only some fields of a container\n  Name the fields that you need, as in --format '{{.Names}} {{.Image}}'.")
+		return f, errWholeRow
 	}
 
-	text, f.isTable = strings.CutPrefix(text, "table")
-	f.text = strings.NewReplacer(`\t`, "\t", `\n`, "\n").Replace(strings.Trim(text, " "))
-	if f.text == "" {
-		f = psFormat{text: defaultColumns, isTable: true, isDefault: true}
+	f.isDefault = strings.Trim(strings.TrimPrefix(text, "table"), " ") == ""
+	if f.isDefault {
+		text = "table " + defaultColumns
 	}
 
-	f.template, err = template.New("format").Funcs(formatFunctions).Parse(f.text)
+	f.Format, err = templates.New(text)
 	return f, err
-}
-
-// formatFunctions are those that Docker adds to its templates.
-var formatFunctions = template.FuncMap{
-	"json":     encodeField,
-	"split":    strings.Split,
-	"join":     strings.Join,
-	"lower":    strings.ToLower,
-	"upper":    strings.ToUpper,
-	"truncate": func(text string, length int) string { return text[:min(max(length, 0), len(text))] },
 }
 
 // psRow is a container of Colloid as a template sees it. A template that uses another field fails.
 type psRow struct {
-	state workloads.ContainerState
-	label func(name string) (*string, error) // nil if the container has no such label
+	state  workloads.ContainerState
+	label  func(name string) (*string, error) // nil if the container has no such label
+	mounts func() ([]mount, error)
 }
+
+// MarshalJSON fails, because a script would take a part of Docker's fields for the whole.
+func (psRow) MarshalJSON() ([]byte, error) { return nil, errWholeRow }
 
 func (r psRow) ID() string     { return r.state.Name }
 func (r psRow) Names() string  { return r.state.Name }
@@ -82,44 +74,9 @@ func (f psFormat) render(row psRow) (string, error) {
 		data = defaultRow{row, "-", "-"}
 	}
 
-	var text strings.Builder
-	if err := f.template.Execute(&text, data); err != nil {
-		return "", fmt.Errorf("format %s: %w\n  Colloid answers .ID, .Names, .Image, .State, .Status, .Ports and .Label.", row.Names(), err)
+	text, err := f.Render(data)
+	if err != nil {
+		return "", fmt.Errorf("format %s: %w\n  The fields are %s.", row.Names(), err, commands.PsFields)
 	}
-	return text.String(), nil
-}
-
-// psTitles has the title of each of Docker's columns.
-type psTitles map[string]string
-
-var titles = psTitles{
-	"ID": "CONTAINER ID", "Names": "NAMES", "Image": "IMAGE", "Command": "COMMAND", "CreatedAt": "CREATED AT", "RunningFor": "CREATED",
-	"Ports": "PORTS", "State": "STATE", "Status": "STATUS", "Labels": "LABELS", "Mounts": "MOUNTS", "Networks": "NETWORKS", "Size": "SIZE",
-}
-
-// Label returns the title of a label's column, which is the last part of its name.
-func (psTitles) Label(name string) string {
-	return strings.NewReplacer("-", " ", "_", " ").Replace(name[strings.LastIndexByte(name, '.')+1:])
-}
-
-// print writes the texts of some containers, for a table in columns and below their titles.
-func (f psFormat) print(w io.Writer, lines []string) error {
-	if !f.isTable {
-		for _, line := range lines {
-			if _, err := fmt.Fprintln(w, line); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-
-	table := tabwriter.NewWriter(w, 10, 1, 3, ' ', 0) // as in Docker
-	if err := f.template.Execute(table, titles); err != nil {
-		return err
-	}
-	for _, line := range lines {
-		fmt.Fprint(table, "\n", line)
-	}
-	fmt.Fprintln(table)
-	return table.Flush()
+	return text, nil
 }

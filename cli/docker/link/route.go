@@ -3,17 +3,16 @@ package link
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"path"
 	"slices"
 	"strings"
 
-	"github.com/spf13/pflag"
-
 	"colloid.net/cli/client"
+	"colloid.net/cli/docker/commands"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/instances"
 	"colloid.net/internal/livedir"
 )
 
@@ -31,7 +30,8 @@ type toColloid struct {
 	dialect   client.Dialect
 	arguments []string
 	// echo, if set, is printed in place of the command's output. Docker prints the names of the containers that it has changed.
-	echo []string
+	echo    []string
+	warning string // printed first, or ""
 }
 
 // refusal fails with a message.
@@ -61,17 +61,14 @@ func (r *router) route(program string, arguments []string) []step {
 		return r.compose(engine.Flags{}, arguments)
 	}
 
-	var target engine.Flags
-	set := newFlags()
-	set.StringVarP(&target.Host, "host", "H", "", "")
-	set.StringVarP(&target.Context, "context", "c", "", "")
-	set.StringVar(&target.Config, "config", "", "")
-	addFlags(set, "D,debug tls tlsverify l,log-level= tlscacert= tlscert= tlskey=")
-	if set.Parse(arguments) != nil || set.NArg() == 0 {
+	line, err := commands.Find("docker").Parse(arguments)
+	isAboutDocker := line.IsSet("help") || line.IsSet("version")
+	if err != nil || line.NArg() == 0 || isAboutDocker {
 		return r.unchanged()
 	}
 
-	words := set.Args()
+	target := engine.Flags{Host: line.Value("host"), Context: line.Value("context"), Config: line.Value("config")}
+	words := line.Args()
 	r.global = arguments[:len(arguments)-len(words)]
 	if words[0] == "compose" {
 		return r.compose(target, words[1:])
@@ -81,32 +78,10 @@ func (r *router) route(program string, arguments []string) []step {
 	if len(r.list) == 0 {
 		return r.unchanged()
 	}
-	return r.command(canonical(words))
+	return r.command(commands.Canonical(words))
 }
 
 func (r *router) unchanged() []step { return []step{toDocker{arguments: r.arguments}} }
-
-// shortNames has the commands that Docker has under two names, unless they differ only by the word container.
-var shortNames = map[string]string{
-	"container ls": "ps", "container list": "ps", "container remove": "rm", "container prune": "container prune",
-	"image pull": "pull", "image tag": "tag", "image load": "load", "image import": "import",
-	"image build": "build", "builder build": "build", "buildx build": "build", "buildx b": "build",
-}
-
-// canonical splits a command line into one name for its command, and its arguments.
-func canonical(words []string) (command string, arguments []string) {
-	if len(words) < 2 {
-		return words[0], nil
-	}
-
-	if short, exists := shortNames[words[0]+" "+words[1]]; exists {
-		return short, words[2:]
-	}
-	if words[0] == "container" {
-		return words[1], words[2:]
-	}
-	return words[0], words[1:]
-}
 
 func (r *router) command(name string, arguments []string) []step {
 	switch name {
@@ -116,83 +91,39 @@ func (r *router) command(name string, arguments []string) []step {
 		return r.copy(arguments)
 	case "logs":
 		return r.logs(arguments)
-	case "start", "stop", "restart", "kill", "rm", "pause", "unpause", "wait", "inspect":
+	case "start", "stop", "restart", "kill", "rm", "pause", "unpause", "wait":
 		return r.oneByOne(name, arguments)
+	case "inspect":
+		return r.inspect(arguments)
+	case "port", "top":
+		return r.askOne(name, arguments)
 	case "ps":
 		return r.ps(arguments)
 	case "pull", "build", "tag", "commit", "import", "load":
 		return r.changeImages(name, arguments)
 	case "run", "create":
-		return r.refuseMentions(name, r.admitLive(name, arguments, mentionsInRun(arguments)))
-	case "volume":
-		if refusal := r.refuseVolumeRemoval(arguments); refusal != nil {
-			return refusal
-		}
-		return r.refuseMentions(name, r.admitLive(name, arguments, mentionsIn(name, arguments)))
+		return r.runContainer(name, arguments)
+	case "volume rm":
+		return r.removeVolumes(arguments)
+	case "volume inspect":
+		return r.refuseMentions(name, r.withoutLive(commands.Find(name).MentionsIn(arguments)))
 	case "stats":
 		if !slices.ContainsFunc(arguments, func(word string) bool { _, c := r.list.Container(word); return c != nil }) {
 			return []step{toDocker{r.arguments, "Docker does not see the containers that have moved to Colloid; see `colloid stats`"}}
 		}
-		return r.refuseMentions(name, mentionsIn(name, arguments))
-	case "attach", "checkpoint", "diff", "events", "export", "network", "port", "rename", "top", "update":
-		return r.refuseMentions(name, mentionsIn(name, arguments))
+	}
+
+	if c := commands.Find(name); c != nil && c.Treatment == commands.Refused {
+		return r.refuseMentions(name, c.MentionsIn(arguments))
 	}
 	return r.unchanged()
 }
 
-// newFlags returns a set that stops at the first argument, and prints nothing.
-func newFlags() *pflag.FlagSet {
-	set := pflag.NewFlagSet("docker", pflag.ContinueOnError)
-	set.SetInterspersed(false)
-	set.SetOutput(io.Discard)
-	return set
-}
-
-// addFlags adds flags that are written as [SHORTHAND,]NAME, with "=" after those that take a value.
-func addFlags(set *pflag.FlagSet, flags string) {
-	for flag := range strings.FieldsSeq(flags) {
-		flag, takesValue := strings.CutSuffix(flag, "=")
-		shorthand, name, hasShorthand := strings.Cut(flag, ",")
-		if !hasShorthand {
-			shorthand, name = "", flag
-		}
-
-		if takesValue {
-			set.StringArrayP(name, shorthand, nil, "")
-		} else {
-			set.BoolP(name, shorthand, false, "")
-		}
-	}
-}
-
-// containerFlags has the flags of Docker's commands, as for addFlags: those that Colloid honours, and the others.
-var containerFlags = map[string]struct{ honoured, refused string }{
-	"exec":    {"i,interactive t,tty e,env= u,user= w,workdir=", "d,detach detach-keys= env-file= privileged"},
-	"cp":      {"a,archive L,follow-link q,quiet", ""},
-	"logs":    {"f,follow t,timestamps n,tail= since= until=", "details"},
-	"start":   {"", "a,attach i,interactive detach-keys= checkpoint= checkpoint-dir="},
-	"stop":    {"", "s,signal= t,timeout= time="},
-	"restart": {"", "s,signal= t,timeout= time="},
-	"kill":    {"s,signal=", ""},
-	"rm":      {"f,force l,link v,volumes", ""},
-	"inspect": {"f,format= type=", "s,size"},
-	"ps":      {"a,all q,quiet no-trunc f,filter= format=", "n,last= l,latest s,size"},
-}
-
-// commandLine is a parsed command of Docker.
-type commandLine struct {
-	*pflag.FlagSet
-	command string
-}
-
 // parse reads the arguments of a command. If it cannot, it returns the steps that answer the command line.
-func (r *router) parse(command string, arguments []string) (commandLine, []step) {
-	line := commandLine{newFlags(), command}
-	line.SetInterspersed(command != "exec")
-	addFlags(line.FlagSet, containerFlags[command].honoured+" "+containerFlags[command].refused+" help")
+func (r *router) parse(command string, arguments []string) (commands.Line, []step) {
+	line, err := commands.Find(command).Parse(arguments)
 
 	// With an unknown flag, any word may be the container.
-	err := line.Parse(arguments)
 	for _, word := range arguments {
 		name, _, _ := strings.Cut(word, ":")
 		if project, c := r.list.Container(name); err != nil && c != nil {
@@ -200,74 +131,20 @@ func (r *router) parse(command string, arguments []string) (commandLine, []step)
 		}
 	}
 
-	if err != nil || line.isSet("help") {
+	if err != nil || line.IsSet("help") {
 		return line, r.unchanged()
 	}
 	return line, nil
 }
 
-func (l commandLine) isSet(flag string) bool {
-	isSet, _ := l.GetBool(flag) // false for a flag that the command lacks
-	return isSet
-}
-
-func (l commandLine) values(flag string) []string {
-	if f := l.Lookup(flag); f != nil {
-		return f.Value.(pflag.SliceValue).GetSlice()
-	}
-	return nil
-}
-
-// value returns the last value of a flag, or "".
-func (l commandLine) value(flag string) string {
-	values := l.values(flag)
-	if len(values) == 0 {
-		return ""
-	}
-	return values[len(values)-1]
-}
-
-// repeat returns those of the named flags that are set, or all, in their long form. Docker takes an empty value for none.
-func (l commandLine) repeat(names ...string) (words []string) {
-	l.Visit(func(f *pflag.Flag) {
-		if len(names) > 0 && !slices.Contains(names, f.Name) {
-			return
-		}
-
-		values := []string{f.Value.String()}
-		if list, isList := f.Value.(pflag.SliceValue); isList {
-			values = list.GetSlice()
-		}
-		for _, value := range values {
-			if value != "" {
-				words = append(words, "--"+f.Name+"="+value)
-			}
-		}
-	})
-	return words
-}
-
-// refusedFlag returns the name of a flag that is set although Colloid does not honour it, or "".
-func (l commandLine) refusedFlag() (name string) {
-	refused := newFlags()
-	addFlags(refused, containerFlags[l.command].refused)
-	l.Visit(func(f *pflag.Flag) {
-		if refused.Lookup(f.Name) != nil && f.Value.String() != "false" {
-			name = f.Name
-		}
-	})
-	return name
-}
-
 // inProject returns the step that runs a command of the CLI for some containers of a project. The project's file lets that
 // command warn of the mounts that are no longer shared with this host.
-func (l commandLine) inProject(project *movedlist.Project, c *movedlist.Container, arguments ...[]string) step {
-	if flag := l.refusedFlag(); flag != "" {
-		remedy := cmp.Or(flagRemedies[flag], "Leave out the flag.")
-		return refuse("%s, which does not support docker %s --%s\n  %s", hasMoved(project, c), l.command, flag, remedy)[0]
+func inProject(line commands.Line, project *movedlist.Project, c *movedlist.Container, arguments ...[]string) step {
+	if refusal := refuseFlags(line, project, c); refusal != nil {
+		return refusal
 	}
 
-	words := []string{l.command, "--project-name=" + project.Name, "--project-directory=" + project.Directory}
+	words := []string{line.Command.Name, "--project-name=" + project.Name, "--project-directory=" + project.Directory}
 	return toColloid{dialect: client.DialectDocker, arguments: append(words, slices.Concat(arguments...)...)}
 }
 
@@ -283,12 +160,35 @@ func (r *router) exec(arguments []string) []step {
 	}
 
 	// Compose reads input and allocates a terminal by default, and Docker does neither.
-	streams := []string{fmt.Sprint("--interactive=", line.isSet("interactive")), fmt.Sprint("--no-tty=", !line.isSet("tty"))}
-	run := line.inProject(project, c, streams, line.repeat("env", "user", "workdir"), []string{c.Name}, line.Args()[1:])
-	if line.isSet("interactive") && line.isSet("tty") {
+	streams := []string{fmt.Sprint("--interactive=", line.IsSet("interactive")), fmt.Sprint("--no-tty=", !line.IsSet("tty"))}
+	variables, err := r.readVariables(line.Values("env-file"))
+	if err != nil {
+		return []step{refusal{err}}
+	}
+
+	run := inProject(line, project, c, streams, variables, line.Repeat("env", "user", "workdir"), []string{c.Name}, line.Args()[1:])
+	if line.IsSet("interactive") && line.IsSet("tty") {
 		return []step{needsTerminal{run}}
 	}
 	return []step{run}
+}
+
+// readVariables returns an --env for each line of some files of `docker exec --env-file`. Such a file has no quotes or escapes.
+func (r *router) readVariables(files []string) (flags []string, err error) {
+	for _, file := range files {
+		text, err := (&client.App{Environment: r.environment}).ReadInput(file)
+		if err != nil {
+			return nil, err
+		}
+
+		for line := range strings.Lines(strings.TrimPrefix(string(text), "\ufeff")) {
+			line = strings.TrimRight(strings.TrimLeft(line, " \t"), "\r\n")
+			if line != "" && !strings.HasPrefix(line, "#") {
+				flags = append(flags, "--env="+line)
+			}
+		}
+	}
+	return flags, nil
 }
 
 // needsTerminal runs a step only if standard input is a terminal, as `docker exec -it` does. A terminal would alter piped data.
@@ -309,7 +209,7 @@ func (r *router) copy(arguments []string) []step {
 
 		files := slices.Clone(line.Args())
 		files[i] = c.Name + ":/" + strings.TrimPrefix(file, "/") // Docker starts a relative path at the container's root
-		return []step{line.inProject(project, c, line.repeat("archive"), []string{"--"}, files)}
+		return []step{inProject(line, project, c, line.Repeat("archive"), []string{"--"}, files)}
 	}
 	return r.unchanged()
 }
@@ -324,7 +224,24 @@ func (r *router) logs(arguments []string) []step {
 	if c == nil || line.NArg() > 1 {
 		return r.unchanged()
 	}
-	return []step{line.inProject(project, c, line.repeat("follow", "timestamps", "tail", "since", "until"), []string{"--no-log-prefix", c.Name})}
+	return []step{inProject(line, project, c, line.Repeat("follow", "timestamps", "tail", "since", "until"), []string{"--no-log-prefix", c.Name})}
+}
+
+// askOne routes a question about the container that is the first argument.
+func (r *router) askOne(command string, arguments []string) []step {
+	line, answer := r.parse(command, arguments)
+	if answer != nil {
+		return answer
+	}
+
+	project, c := r.list.Container(line.Arg(0))
+	switch {
+	case c == nil:
+		return r.unchanged()
+	case command == "top":
+		return []step{processList{containers: only(project, c), psArguments: line.Args()[1:]}}
+	}
+	return []step{portList{containers: only(project, c), port: line.Arg(1)}}
 }
 
 // oneByOne routes each target of a command by itself. Neighbours with one destination share a step, so that Colloid can
@@ -335,21 +252,8 @@ func (r *router) oneByOne(command string, arguments []string) (steps []step) {
 		return answer
 	}
 
-	kind := line.value("type")
-	if r.arguments[len(r.global)] == "container" {
-		kind = "container"
-	}
-
 	projectOf := func(name string) *movedlist.Project {
 		project, _ := r.list.Container(name)
-		if kind != "" && kind != "container" {
-			project = nil
-		}
-
-		mayBeVolume := command == "inspect" && (kind == "" || kind == "volume")
-		if project == nil && mayBeVolume && r.live.WithDockerVolume(name) == nil {
-			return r.list.WithVolume(name)
-		}
 		return project
 	}
 	if !slices.ContainsFunc(line.Args(), func(name string) bool { return projectOf(name) != nil }) {
@@ -364,42 +268,68 @@ func (r *router) oneByOne(command string, arguments []string) (steps []step) {
 		}
 
 		if project == nil {
-			head := r.arguments[:len(r.arguments)-len(arguments)]
-			steps = append(steps, toDocker{arguments: slices.Concat(head, line.repeat(), rest[:count])})
+			steps = append(steps, toDocker{arguments: slices.Concat(r.before(arguments), dockersFlags(line), rest[:count])})
 		} else {
-			for _, s := range r.onContainers(line, project, rest[:count]) {
-				steps = append(steps, sparing(s, command, line.value("signal"), project.Name))
-			}
+			steps = append(steps, r.onContainers(line, project, rest[:count])...)
 		}
 		rest = rest[count:]
 	}
 	return steps
 }
 
-// onContainers returns the steps for those targets of oneByOne that belong to one project.
-func (r *router) onContainers(line commandLine, project *movedlist.Project, names []string) (steps []step) {
-	if slices.Contains([]string{"start", "stop", "restart", "kill"}, line.command) {
-		_, first := r.list.Container(names[0])
-		run := line.inProject(project, first, line.repeat("signal"), names)
-		if change, isAllowed := run.(toColloid); isAllowed {
-			change.echo = names
-			run = change
+// before returns the words of the command line that come before some arguments of its command.
+func (r *router) before(arguments []string) []string {
+	return r.arguments[:len(r.arguments)-len(arguments)]
+}
+
+// dockersFlags returns the flags of a line for Docker's own program. Its versions agree on -t, but not on the long name of that flag.
+func dockersFlags(line commands.Line) []string {
+	flags := line.Repeat()
+	for i, flag := range flags {
+		if seconds, isTimeout := strings.CutPrefix(flag, "--timeout="); isTimeout {
+			flags[i] = "-t=" + seconds
 		}
-		return []step{run}
+	}
+	return flags
+}
+
+// onContainers returns the steps for those targets of oneByOne that belong to one project.
+func (r *router) onContainers(line commands.Line, project *movedlist.Project, names []string) (steps []step) {
+	command, signal := line.Command.Name, line.Value("signal")
+	if command == "wait" {
+		for _, name := range names {
+			steps = append(steps, exitWait{containers: only(r.list.Container(name))})
+		}
+		return steps
 	}
 
-	for _, name := range names {
-		_, c := r.list.Container(name)
-		switch {
-		case c == nil || line.value("type") == "volume":
-			steps = append(steps, r.refuseVolume(project, name))
-		case line.command == "inspect" && line.value("format") != "" && line.refusedFlag() == "":
-			steps = append(steps, inspection{project, c, line.value("format")})
-		default:
-			steps = append(steps, refuseContainer(line.command, project, c))
-		}
+	var flags []string
+	var warning string
+	switch seconds := cmp.Or(line.Value("timeout"), line.Value("time")); {
+	case command == "kill":
+		flags = line.Repeat("signal")
+	case command == "rm":
+		flags = []string{"--force", fmt.Sprint("--stop=", line.IsSet("force"))}
+	case instances.IsKill(signal):
+		flags = []string{"--grace=0"}
+	case seconds != "":
+		flags = []string{"--grace=" + seconds}
 	}
-	return steps
+	if command != "kill" && signal != "" && !instances.IsKill(signal) {
+		warning = "the containers of " + project.Name + " get their stop_signal, and not the signal of -s"
+	}
+
+	_, first := r.list.Container(names[0])
+	run := inProject(line, project, first, flags, names)
+	if change, isAllowed := run.(toColloid); isAllowed {
+		change.echo, change.warning = names, warning
+		run = change
+	}
+
+	if command != "kill" { // any other command ends the container, whatever the signal
+		signal = ""
+	}
+	return []step{sparing(run, command, signal, project.Name)}
 }
 
 func refuse(format string, arguments ...any) []step {

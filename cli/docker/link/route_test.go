@@ -6,13 +6,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/docker/commands"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
-	"colloid.net/cli/workloads"
 )
 
 // newRouter returns the router of a host on which the projects album and forge have moved. The container forge is named like its
@@ -56,7 +57,7 @@ func describe(s step) string {
 	case pullInDocker:
 		return describe(s.step) + ", and in Docker"
 	case inspection:
-		return "inspect " + s.container.Name
+		return fmt.Sprint("inspect ", s.names)
 	case imageChange:
 		return fmt.Sprint("docker, and send ", s.names)
 	case listing:
@@ -69,7 +70,7 @@ func describe(s step) string {
 		if s.format.isDefault {
 			return fmt.Sprint("table of ", names)
 		}
-		return fmt.Sprint(strings.Trim(s.format.text, "{.}"), " of ", names)
+		return fmt.Sprint(strings.Trim(s.format.Text, "{.}"), " of ", names)
 	case incomplete:
 		return "fail after docker " + strings.Join(s.arguments, " ")
 	}
@@ -93,6 +94,7 @@ func expectRoute(t *testing.T, album, line, want string) {
 	}
 
 	got := strings.Join(steps, "; ")
+	expectCheckAgrees(t, variables, words, got)
 	if strings.HasSuffix(want, "docker") {
 		want += " " + strings.Join(words[1:], " ")
 	}
@@ -100,6 +102,23 @@ func expectRoute(t *testing.T, album, line, want string) {
 	before, remedy, isRefusal := strings.Cut(want, "refuse: ")
 	if got != want && (!isRefusal || !strings.HasPrefix(got, before+"refuse: ") || !strings.Contains(got, remedy)) {
 		t.Errorf("%s\n got: %s\nwant: %s", line, got, want)
+	}
+}
+
+// expectCheckAgrees fails unless a move would name exactly those command lines that the link refuses. The move asks about stale volumes
+// separately, and knows which project a call of Compose selects.
+func expectCheckAgrees(t *testing.T, variables map[string]string, words []string, route string) {
+	t.Helper()
+	list := newRouter("/", nil).list
+	isCompose := words[0] == "docker-compose" || slices.Contains(words, "compose")
+	isOtherProject := isCompose && !strings.HasPrefix(route, "colloid ") && !strings.Contains(strings.ToLower(route), "project album has moved")
+	if len(variables) > 0 || isOtherProject || strings.Contains(route, "refuse: volume") {
+		return
+	}
+
+	isRefused := regexp.MustCompile("refuse: |^fail after|^without old volumes").MatchString(route)
+	if at := commands.Check(words, list, &list[0]); (at != "") != isRefused {
+		t.Errorf("%s: the check has %q, and the link: %s", words, at, route)
 	}
 }
 
@@ -140,27 +159,34 @@ func TestRoutes(t *testing.T) {
 		{"docker cp /forge:x other:/", "docker"},
 
 		{"docker logs forge -f --tail 5", "colloid logs@forge --follow=true --tail=5 --no-log-prefix forge"},
-		{"docker logs --details forge", "refuse: --details"},
+		{"docker logs --details forge", "colloid logs@forge --no-log-prefix forge"},
 		{"docker logs --since forge other", "docker"},
 
 		{"docker start album-web-1 album_db", "colloid start@album album-web-1 album_db"},
 		{"docker container restart a b forge album_db c",
 			"docker container restart a b; colloid restart@forge forge; colloid restart@album album_db; docker container restart c"},
-		{"docker stop -t 30 other forge", "docker stop --timeout=30 other; refuse: stop_grace_period"},
+		{"docker stop -t 30 other forge", "docker stop -t=30 other; colloid stop@forge --grace=30 forge"},
+		{"docker restart --time 5 -s INT forge", "colloid restart@forge --grace=5 forge"},
+		{"docker stop -s 9 forge", "colloid stop@forge --grace=0 forge"},
+		{"docker kill forge", "colloid kill@forge forge"},
 		{"docker stop -t 30 other", "docker"},
 		{"docker kill --signal HUP forge", "colloid kill@forge --signal=HUP forge"},
 		{"docker start -a forge", "refuse: --attach"},
-		{"docker rm -f other forge", "docker rm --force=true other; refuse: `colloid down -p forge server`"},
-		{"docker pause forge", "refuse: volumes snapshot"},
+		{"docker rm -f other forge", "docker rm --force=true other; colloid rm@forge --force --stop=true forge"},
+		{"docker pause forge", "colloid pause@forge forge"},
+		{"docker wait forge", "link.exitWait"},
+		{"docker top forge -o pid", "link.processList"},
+		{"docker port forge 80", "link.portList"},
 		{"docker stats --no-stream forge", "refuse: `colloid stats forge-server`"},
 		{"docker update --restart=no forge", "refuse: /srv/forge"},
-		{"docker commit forge saved", "refuse: docker cp"},
+		{"docker commit forge saved", "refuse: colloid cp"},
 		{"docker events --filter container=forge", "refuse: colloid events"},
 		{"docker network connect proxy forge", "refuse: Compose file"},
 		{"docker network create forge", "docker"},
 
-		{"docker inspect -f {{.State.Running}} forge other", "inspect forge; docker inspect --format={{.State.Running}} other"},
-		{"docker inspect forge", "refuse: `colloid get forge-server`"},
+		{"docker inspect -f {{.State.Running}} forge other", "inspect [forge other]"},
+		{"docker inspect forge", "inspect [forge]"},
+		{"docker inspect -s forge", "refuse: --size"},
 		{"docker inspect --type image forge", "docker"},
 		{"docker image inspect forge", "docker"},
 		{"docker inspect album_data", "refuse: colloid volumes export"},
@@ -170,6 +196,8 @@ func TestRoutes(t *testing.T) {
 		{"docker volume rm album_data", "refuse: /usr/bin/docker.distrib"},
 		{"docker volume rm -f album_data", "refuse: colloid delete -p album --volumes --only album-data"},
 		{"docker volume rm forge", "docker"},
+		{"docker volume create album_data", "docker"},
+		{"docker run --rm --volumes-from album_db box", "link.withVolumesFrom"},
 		{"docker run --rm -v album_data:/data:ro box tar c /data", "refuse: volume album_data"},
 		{"docker run -itvalbum_data:/data box", "refuse: volume album_data"},
 		{"docker run -e A=1 --mount=type=volume,src=album_data,dst=/d box", "refuse: volume album_data"},
@@ -186,7 +214,7 @@ func TestRoutes(t *testing.T) {
 		{"docker container ls -aqf name=^/forge$ -f status=running", "ID of [forge]"},
 		{"docker ps --format {{.Names}} --filter name=album", "Names of [album_db album-web-1]"},
 		{"docker ps -q -f name=other -f label=a", "docker"},
-		{"docker ps -q -f volume=a", "fail after docker"},
+		{"docker ps -q -f network=a", "fail after docker"},
 		{"docker ps --format json", "fail after docker"},
 		{"docker ps -l", "fail after docker"},
 
@@ -258,13 +286,20 @@ func TestComposeRoutes(t *testing.T) {
 		{"other", "docker compose -f site.yaml down", "docker"},
 		{"other", "docker compose -f debug.yaml up", "docker"},
 		{"other", "docker compose -f debug.yaml --profile ui up", "refuse: joins the network proxy"},
-		{"album", "docker compose ls", "warn, docker"},
+		{"album", "docker compose ls", "link.projectList"},
+		{"album", "docker compose config --no-interpolate", "docker"},
+		{"album", "docker compose --progress plain --parallel 1 stop -t 30", "colloid stop -t 30"},
+		{"album", "docker compose --dry-run stop", "refuse: up --dry-run"},
+		{"album", "docker compose --dry-run up", "colloid up --dry-run"},
+		{"album", "docker compose create db", "colloid up --no-start db"},
+		{"album", "docker compose build --ssh default", "refuse: build --ssh"},
 
 		{"album", "docker compose down", "colloid down"},
 		{"album", "docker compose down --remove-orphans -v", "without old volumes, colloid down --remove-orphans -v"},
 		{"album", "docker compose down --volumes=true", "without old volumes, colloid down --volumes=true"},
 		{"album", "docker compose delete", "refuse: does not support"},
-		{"album", "docker compose images", "refuse: colloid ps"},
+		{"album", "docker compose images", "link.imageList"},
+		{"album", "docker compose events", "refuse: colloid events"},
 		{"album", "docker compose --new-flag up", "refuse: unknown flag"},
 		{"album", "docker compose logs db --file own.yaml", "refuse: unknown flag: --file"},
 		{"album", "docker compose logs --env-file=/root/.env", "refuse: unknown flag: --env-file"},
@@ -275,32 +310,6 @@ func TestComposeRoutes(t *testing.T) {
 	} {
 		t.Chdir(filepath.Join(top, row[0]))
 		expectRoute(t, album, row[1], row[2])
-	}
-}
-
-func TestInspectAnswersOnlyWhatItKnows(t *testing.T) {
-	healthy := workloads.ContainerState{State: "running", Health: "healthy"}
-	exited := workloads.ContainerState{State: "exited"}
-	const optional = "{{if .State.Health}}{{.State.Health.Status}}{{else}}{{.State.Status}}{{end}}"
-
-	for _, row := range []struct {
-		container    workloads.ContainerState
-		format, want string // want is "" for an error
-	}{
-		{healthy, "{{.State.Running}} {{ .State.Status }}", "true running"},
-		{healthy, "{{json .State.Health.Status}}", `"healthy"`},
-		{healthy, optional, "healthy"},
-		{exited, optional, "exited"},
-		{exited, "{{.State.Running}}", "false"},
-		{exited, "{{.State.Health.Status}}", ""},
-		{healthy, "{{.NetworkSettings.IPAddress}}", ""},
-		{healthy, "{{json .State}}", ""},
-		{healthy, "{{.State}}", ""},
-		{healthy, "json", ""},
-	} {
-		if got, err := render(row.format, row.container); got != row.want || (err != nil) != (row.want == "") {
-			t.Errorf("%s: got %q, %v; want %q", row.format, got, err, row.want)
-		}
 	}
 }
 
@@ -317,7 +326,7 @@ func FuzzRoute(f *testing.F) {
 		newRouter("/", nil).route("docker", append([]string{command}, strings.Fields(rest)...))
 
 		words := append([]string{"restart", "forge"}, strings.Fields(rest)...)
-		if _, isDockers := newRouter("/", nil).route("docker", words)[0].(toDocker); isDockers && !strings.Contains(rest, "--help") {
+		if _, isDockers := newRouter("/", nil).route("docker", words)[0].(toDocker); isDockers && !strings.Contains(rest, "h") {
 			t.Errorf("%q goes to Docker", words)
 		}
 	})

@@ -96,6 +96,9 @@ func (s toDocker) run(r *runner) error {
 }
 
 func (s toColloid) run(r *runner) error {
+	if s.warning != "" {
+		r.warn("%s", s.warning)
+	}
 	if err := r.awaitColloid(); err != nil {
 		return exit.Errorf(exit.Interrupted, "wait for Colloid: %w", err)
 	}
@@ -131,10 +134,16 @@ func (r *runner) warn(format string, arguments ...any) {
 	r.app().Talk("colloid: warning: "+format, arguments...)
 }
 
-// with calls f with a session of this host's cluster.
-func (r *runner) with(f func(*client.Session) error) error {
+// hostApp is like app, with this host's cluster selected.
+func (r *runner) hostApp() *client.App {
 	a := r.app()
 	a.Context = r.app().HostContext()
+	return a
+}
+
+// with calls f with a session of this host's cluster.
+func (r *runner) with(f func(*client.Session) error) error {
+	a := r.hostApp()
 	return a.Complete(r.ctx, func(context.Context) error { return a.With(f) })
 }
 

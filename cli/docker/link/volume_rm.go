@@ -8,14 +8,10 @@ import (
 	"colloid.net/internal/cmdline"
 )
 
-// refuseVolumeRemoval refuses `docker volume rm` for a volume that has moved. It returns nil for any other arguments of `docker volume`.
-// The operator usually wants an empty volume, as for a new major version of a database.
-func (r *router) refuseVolumeRemoval(arguments []string) []step {
-	if len(arguments) == 0 || (arguments[0] != "rm" && arguments[0] != "remove") {
-		return nil
-	}
-
-	for _, name := range arguments[1:] {
+// removeVolumes refuses `docker volume rm` for a volume that has moved. The operator usually wants an empty volume, as for a new
+// major version of a database.
+func (r *router) removeVolumes(arguments []string) []step {
+	for _, name := range arguments {
 		project := r.list.WithVolume(name)
 		if project == nil {
 			continue
@@ -33,5 +29,5 @@ func (r *router) refuseVolumeRemoval(arguments []string) []step {
 		}
 		return refuse("volume %s of project %s has moved to Colloid%s", name, project.Name, remedies)
 	}
-	return nil
+	return r.unchanged()
 }

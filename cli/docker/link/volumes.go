@@ -8,7 +8,9 @@ import (
 	"strings"
 
 	"colloid.net/cli/client/paths"
+	"colloid.net/cli/docker/commands"
 	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/livedir"
 )
@@ -22,30 +24,94 @@ func (r *runner) liveDirectories() livedir.List {
 	return list
 }
 
-// admitLive takes the live volumes out of the mentions of a command that may use them.
-func (r *router) admitLive(command string, arguments []string, m mentions) mentions {
-	isInspection := command == "volume" && len(arguments) > 0 && arguments[0] == "inspect"
-	if isInspection || (command == "run" && isInForeground(arguments)) {
-		m.volumes = slices.DeleteFunc(slices.Clone(m.volumes), func(name string) bool { return r.live.WithDockerVolume(name) != nil })
-	}
+// withoutLive takes the live volumes out of the mentions of a command that may use them.
+func (r *router) withoutLive(m commands.Mentions) commands.Mentions {
+	m.Volumes = slices.DeleteFunc(m.Volumes, func(v commands.Mention) bool { return r.live.WithDockerVolume(v.Name) != nil })
 	return m
 }
 
-// isInForeground reports whether the container of a `docker run` ends with that command.
-func isInForeground(arguments []string) bool {
-	for len(arguments) > 0 && strings.HasPrefix(arguments[0], "-") && arguments[0] != "--" {
-		word := arguments[0][1:]
-		switches := word[:len(word)-len(strings.TrimLeft(word, runShorthands))]
-
-		var flag, value string
-		flag, value, arguments = cutRunFlag(arguments)
-		detaches := strings.Contains(switches, "d") || (flag == "--detach" && value != "false")
-		restarts := flag == "--restart" && value != "no"
-		if detaches || restarts {
-			return false
-		}
+// runContainer routes `docker run` and `docker create`.
+func (r *router) runContainer(command string, arguments []string) []step {
+	line, _ := commands.Find(command).Parse(arguments) // after an error, Docker fails too
+	m := line.Mentions()
+	if !line.IsInForeground() {
+		return r.refuseMentions(command, m)
 	}
-	return true
+
+	named := len(m.Containers)
+	m.Containers = slices.DeleteFunc(m.Containers, func(mention commands.Mention) bool {
+		_, c := r.list.Container(mention.Name)
+		return c != nil && mention.Flag == "volumes-from"
+	})
+
+	steps := r.refuseMentions(command, r.withoutLive(m))
+	if run, isAllowed := steps[0].(toDocker); isAllowed && len(m.Containers) < named {
+		return []step{withVolumesFrom{toDocker: run, list: r.list, image: len(r.arguments) - line.NArg()}}
+	}
+	return steps
+}
+
+// withVolumesFrom runs a `docker run` in which each --volumes-from of a listed container becomes one --volume for each mount.
+type withVolumesFrom struct {
+	toDocker
+	list  movedlist.List
+	image int // the index of the first argument that is no flag of Docker
+}
+
+func (s withVolumesFrom) run(r *runner) error {
+	var words []string
+	for i := 0; i < s.image; i++ {
+		start := i
+		flag, value, hasValue := strings.Cut(s.arguments[i], "=")
+		if flag == "--volumes-from" && !hasValue && i+1 < s.image {
+			i++
+			value = s.arguments[i]
+		}
+
+		name, mode, _ := strings.Cut(value, ":")
+		project, c := s.list.Container(name)
+		if flag != "--volumes-from" || c == nil {
+			words = append(words, s.arguments[start:i+1]...)
+			continue
+		}
+
+		volumes, err := r.volumeFlags(project, c, mode == "ro")
+		if err != nil {
+			return err
+		}
+		words = append(words, volumes...)
+	}
+
+	s.arguments = append(words, s.arguments[s.image:]...)
+	return s.toDocker.run(r)
+}
+
+// volumeFlags returns the flags that give a container of Docker the mounts of a listed one.
+func (r *runner) volumeFlags(project *movedlist.Project, c *movedlist.Container, isReadOnly bool) (flags []string, err error) {
+	containers, err := r.existing(only(project, c))
+	if err != nil {
+		return nil, err
+	}
+
+	mounts, err := containers[0].Mounts()
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w", err)
+	}
+
+	for _, m := range mounts {
+		if m.isAbsent {
+			return nil, exit.Errorf(exit.Usage, "%s, and its volume at %s is not live, so Docker cannot mount it\n"+
+				"  To read the data, use `colloid volumes export`, or run `%s` in %s.",
+				hasMoved(project, c), m.Destination, cmdline.Format("colloid run %s COMMAND", c.Service), project.Directory)
+		}
+
+		flag := "--volume=" + m.Source + ":" + m.Destination
+		if isReadOnly || !m.RW {
+			flag += ":ro"
+		}
+		flags = append(flags, flag)
+	}
+	return flags, nil
 }
 
 func refuseLiveVolume(project *movedlist.Project, name string) step {

@@ -213,7 +213,7 @@ func (set *Set) copyData(ctx context.Context, s *client.Session, steps []*plan.S
 // entry returns the project's entry in this host's list.
 func (m *Move) entry() movedlist.Project {
 	p := movedlist.Project{Name: m.Project.Spelling, Directory: m.journal.Directory, Engine: m.docker.Address, Containers: m.survey.names()}
-	p.Sources = m.listedSources()
+	p.Files, p.Sources = m.Project.AbsoluteFiles(), m.listedSources()
 	p.LeftBehind = m.set.leftBehind()
 	p.NoteNetworks(m.Project.DockerNetworks(), m.survey.others)
 

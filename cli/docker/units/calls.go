@@ -229,7 +229,7 @@ func (c Call) EndsContainers() bool { return EndsContainers(c.Command) }
 
 // EndsContainers reports whether a command of Docker or Compose stops or removes containers.
 func EndsContainers(command string) bool {
-	return slices.Contains([]string{"down", "stop", "kill", "rm"}, command)
+	return slices.Contains([]string{"down", "stop", "kill", "rm", "pause"}, command)
 }
 
 // staysAttached reports whether the call lasts for as long as the containers run.

@@ -237,15 +237,11 @@ line 35, --profile=setup down -v:
 line 54, down -v --rmi all --remove-orphans:
   result: refused
   colloid: "exit 2 [db proxy web] extra"
-  text: "The hosts remove unused images by themselves"
-line 77, rm db:
-  result: refused
-  colloid: "exit 2 [db proxy web]"
-  text: "discards a service's containers"
+  text: "To confirm without a terminal, use --yes"
 line 95, run --rm --no-deps -v data:/data -v $PWD:/backup web true:
   result: refused
   colloid: "exit 2 [db proxy web]"
-  text: "The container runs on a host, which lacks this machine's files"
+  text: "The container may run on another host"
 run after an edit of a dependency:
   result: announced
   colloid: "1"
@@ -273,11 +269,7 @@ ps -q changes with the container:
 analytics, restore:
   result: refused
   colloid: exit 2 analytics
-  text: discards a service's containers
-cloud, backup:
-  result: refused
-  colloid: exit 2
-  text: For a command with the volumes and networks of that container
+  text: To delete its current data
 monitor, restore:
   result: refused
   colloid: exit 1 monitor v2 before after

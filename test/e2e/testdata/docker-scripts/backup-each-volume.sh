@@ -1,0 +1,7 @@
+# After the backup script of the Kolab groupware.
+docker-compose stop
+for volume in $(docker volume ls -f name=shop | awk 'NR > 1 { print $2 }'); do
+	docker run --rm -v "$volume:/volume" -v "$out:/backup" "$box" tar -cf "/backup/$volume.tar" -C /volume .
+done
+docker-compose start
+describe "$out/shop_data.tar"
