@@ -15,6 +15,9 @@ import (
 	"colloid.net/internal/safepath"
 )
 
+// settingsSizeMax limits the configuration files that this package reads, in bytes.
+const settingsSizeMax = 16 << 20
+
 // Builds read .git for the commit and its tags, so a context keeps it, as under Docker. But CI systems and some users store a
 // token in its configuration, which "COPY . ." would put into an image. Builders differ in how they apply an ignore file,
 // so such a context is replaced by a copy without the token.

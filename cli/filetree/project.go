@@ -326,9 +326,6 @@ func FollowAlike(path string) (string, error) {
 	return target, nil
 }
 
-// settingsSizeMax limits the configuration files that this package reads, in bytes.
-const settingsSizeMax = 16 << 20
-
 // ReadAlike reads the configuration file that FollowAlike returns.
 func ReadAlike(path string) ([]byte, error) {
 	target, err := FollowAlike(path)
