@@ -22,6 +22,7 @@ func TestReferenceIsCurrent(t *testing.T) {
 		"cli.md":          renderReference(cli.Commands()),
 		"json.md":         described.page(),
 		"cli.schema.json": described.schemaText(t),
+		"refusals.md":     renderRefusals(t, cli.Commands()),
 		"sources.md":      renderSources(t, cli.Commands()),
 	} {
 		path := referenceDirectory + name

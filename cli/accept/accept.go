@@ -1,92 +1,73 @@
-// Package accept names the refusals that an operator may knowingly lift with --accept.
+// Package accept has the refusals of the CLI, and the ways in which an operator may knowingly lift one.
 //
 // A command that would lose data, leave it stale, open a port or run unexpected code refuses before any change. Neither --force
 // nor --yes lifts such a refusal, because a script's flags may be older than the danger.
 package accept
 
 import (
-	"slices"
+	"context"
 	"strings"
+
+	"colloid.net/internal/cmdline"
 )
 
-// Name identifies one kind of refusal.
-type Name string
-
-// The refusals about who can reach a service.
-const (
-	DockerUser Name = "docker-user"
-	Firewall   Name = "firewall"
-	OpenPorts  Name = "open-ports"
-	BehindEdge Name = "behind-edge"
-)
-
-// The refusals about a move.
-const (
-	NoUpdates Name = "no-updates"
-	LocalLogs Name = "local-logs"
-
-	// Stop stands for all results of StopOf.
-	Stop Name = stopPrefix + "NAME"
-)
-
-const stopPrefix = "stop-"
-
-// StopOf returns the name that lets a move stop a container or a project that stays under Docker.
-func StopOf(neighbour string) Name { return Name(stopPrefix + neighbour) }
-
-// Covers reports whether a command that knows a name takes another.
-func (n Name) Covers(other Name) bool {
-	stopsNeighbour := strings.HasPrefix(string(other), stopPrefix) && other != stopPrefix
-	return n == other || (n == Stop && stopsNeighbour)
-}
-
-// The refusals about data.
-const (
-	DropVolume Name = "drop-volume"
-	NewVolume  Name = "new-volume"
-	NoSnapshot Name = "no-snapshot"
-	OldFiles   Name = "old-files"
-)
-
-// The refusals about files on a host.
-const (
-	DiscardEdits   Name = "discard-edits"
-	Exported       Name = "exported"
-	NoBackup       Name = "no-backup"
-	ReadOnlyFile   Name = "read-only-file"
-	StaleDirectory Name = "stale-directory"
-)
-
-// Set has the names that an operator has accepted.
-type Set []Name
-
-// Has reports whether a refusal is lifted.
-func (s Set) Has(name Name) bool { return slices.Contains(s, name) }
-
-// Refusal is a reason not to go on.
+// Refusal is a reason not to go on. Refusals can be compared.
 type Refusal struct {
-	// Message has the cause, and then each remedy on an indented line. It does not mention --accept.
-	Message string
-	// Name lifts the refusal. If it is empty, nothing does.
-	Name Name
+	// Kind lets --accept lift the refusal. If it is empty, no flag does.
+	Kind Kind
+	// Object tells the refusal from others of its kind. It is empty if the kind has no objects.
+	Object string
+	// Cause says what would go wrong.
+	Cause string
+	// Remedy has the sentences that say how to remove the cause, separated by newlines. It does not mention --accept.
+	Remedy string
+	// Step removes the cause, or is nil. Refusals that share a step get one question.
+	Step *Step
 }
 
-// String returns the message, followed by the way to lift the refusal.
+// Step is a remedy that Colloid can carry out. Only a yes on a terminal takes it: --accept says that the operator has dealt with
+// the cause in another way, and a script's --yes may be older than the step.
+type Step struct {
+	// Question follows the causes, in place of their remedies. Its last line asks, and any lines before that describe the step.
+	Question string
+	// Take makes the change, once the operator has agreed to all of the command.
+	Take func(context.Context) error
+}
+
+// Because returns the refusal for an error. Nothing lifts it.
+func Because(err error) Refusal {
+	cause, remedy := cmdline.SplitRemedy(err.Error())
+	return Refusal{Cause: cause, Remedy: remedy}
+}
+
+// Until returns the same refusal with a way to lift it.
+func (r Refusal) Until(kind Kind, object string) Refusal {
+	r.Kind, r.Object = kind, object
+	return r
+}
+
+// Choice returns the value of --accept that lifts only this refusal.
+func (r Refusal) Choice() Choice { return Choice{r.Kind, r.Object} }
+
+// IsFinal reports whether neither a flag nor an answer lifts the refusal.
+func (r Refusal) IsFinal() bool { return r.Kind == "" && r.Step == nil }
+
+// Message returns the cause and the remedy.
+func (r Refusal) Message() string { return cmdline.WithRemedy(r.Cause, r.Remedy) }
+
+// String returns the message, followed by the flag that lifts the refusal.
 func (r Refusal) String() string {
-	if r.Name == "" {
-		return r.Message
+	if r.Kind == "" {
+		return r.Message()
 	}
-	return r.Message + "\n  " + r.Name.Remedy()
+	return cmdline.WithRemedy(r.Message(), r.Choice().Remedy())
 }
 
-// Remedy returns the sentence that offers the flag.
-func (n Name) Remedy() string { return "To go on anyway, add --accept " + string(n) + "." }
-
-// Join lists some names for a message.
-func Join(names []Name) string {
-	texts := make([]string, len(names))
-	for i, name := range names {
-		texts[i] = string(name)
+// Join lists some kinds for a message.
+func Join(kinds []Kind) string {
+	texts := make([]string, len(kinds))
+	for i, kind := range kinds {
+		texts[i] = string(kind)
 	}
 	return strings.Join(texts, ", ")
 }

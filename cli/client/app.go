@@ -78,7 +78,10 @@ type App struct {
 	Result Result
 	// Accepted has the refusals that the operator has lifted; see RegisterAccept.
 	Accepted accept.Set
-	refused  accept.Set // see Refused
+
+	refused    []accept.Kind  // see Refused
+	agreed     []*accept.Step // see HasAgreed
+	stepsTaken int            // how many of agreed TakeSteps has taken
 
 	asRoot        atomic.Pointer[asroot.Runner]
 	wantsResult   bool
@@ -270,7 +273,7 @@ func CheckOutput(o *output.Writer, err error) error {
 	var f *exit.Error
 	lines := []string(nil)
 	if errors.As(err, &f) && !errors.Is(err, o.Err) {
-		lines = f.Lines
+		lines = f.Messages()
 	}
 	if !errors.Is(o.Err, syscall.EPIPE) {
 		lines = append(lines, "standard output: "+output.WithoutPath(o.Err))

@@ -29,7 +29,7 @@ func (a *App) Complete(ctx context.Context, command func(context.Context) error)
 
 	err := command(ctx)
 	if failure, ok := errors.AsType[*exit.Error](err); ok {
-		advised := &exit.Error{Code: failure.Code, Cause: err}
+		advised := &exit.Error{Code: failure.Code, Outcome: a.Advise(failure.Outcome), Cause: err}
 		for _, line := range failure.Lines {
 			advised.Lines = append(advised.Lines, a.Advise(line))
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
@@ -103,7 +104,8 @@ comes back; "colloid cells revoke" prevents that.`,
 		},
 	}
 
-	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before giving up a volume's data, or the cluster's backups or notifications")
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before giving up the cluster's backups or notifications")
+	a.RegisterAccept(command, accept.LoseData)
 	return command
 }
 
@@ -137,6 +139,12 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 		return nil
 	}
 
+	// A script that knows a host by its ID may accept the loss under that name too.
+	if !a.Accepted.Names(accept.LoseData, cell.ID) {
+		if err := a.Refuse(exit.Failed, volumes.RefuseLostData(status.Status(), cell.ID)); err != nil {
+			return err
+		}
+	}
 	if err := confirmRemoval(a, status.Status(), cell.ID, yes); err != nil {
 		return err
 	}

@@ -41,9 +41,7 @@ check back on.`,
 func confirmRemoval(a *client.App, status *api.Status, cell string, yes bool) error {
 	losesProtection := client.WarnOfLostProtections(a, status, cell)
 	losesReplica := volumes.WarnOfTwoReplicas(a, status, cell)
-	losesData := cell != status.Cell.ID && volumes.WarnOfLostData(a, status, cell) // a cell that leaves hands its data over
-	isGrave := losesProtection || losesData
-	mustAsk := isGrave || (losesReplica && a.IsInteractive())
+	mustAsk := losesProtection || (losesReplica && a.IsInteractive())
 	if !mustAsk || yes {
 		return nil
 	}

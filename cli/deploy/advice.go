@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
@@ -61,7 +62,7 @@ func ReviewPolicy(ctx context.Context, s *client.Session, steps []*plan.Step) {
 
 // DividePolicy is like [ReviewPolicy], but prints nothing about the needs. It returns the arguments of `colloid cluster policy add
 // runnerd` that meet the harmless ones which isGranted accepts, and the lines of advice about all others.
-func DividePolicy(ctx context.Context, s *client.Session, steps []*plan.Step, isGranted func(hostaccess.Need) bool) (granted, advice []string) {
+func DividePolicy(ctx context.Context, s *client.Session, steps []*plan.Step, isGranted func(hostaccess.Need) bool) (granted []string, _ []accept.Refusal) {
 	var accepted, others []missingNeed
 	for _, m := range reviewPolicy(ctx, s, steps).missing {
 		if m.Danger()+m.danger == "" && isGranted(m.Need) {
@@ -70,7 +71,7 @@ func DividePolicy(ctx context.Context, s *client.Session, steps []*plan.Step, is
 			others = append(others, m)
 		}
 	}
-	return statementsFor(accepted), policyAdvice(others)
+	return statementsFor(accepted), policyRefusals(others)
 }
 
 func reviewPolicy(ctx context.Context, s *client.Session, steps []*plan.Step) *policyReview {
@@ -249,24 +250,34 @@ func (r *policyReview) ask(ctx context.Context, st *plan.Step, hosts ...*client.
 
 // policyAdvice returns the lines that tell the operator how to meet the needs.
 func policyAdvice(missing []missingNeed) (lines []string) {
+	for _, r := range policyRefusals(missing) {
+		lines = append(lines, "warning: "+r.Message())
+	}
+	return output.Group(lines...)
+}
+
+// policyRefusals returns one refusal for each dangerous need, and one for all the others.
+func policyRefusals(missing []missingNeed) (refusals []accept.Refusal) {
 	var safe []missingNeed
 	for _, m := range missing {
 		if danger := cmp.Or(m.Danger(), m.danger); danger != "" {
-			lines = append(lines, "warning: host policy does not allow a "+string(m.Keyword)+", and Colloid advises against granting it: "+danger)
+			cause := "host policy does not allow a " + string(m.Keyword) + ", and Colloid advises against granting it: " + danger
+			refusals = append(refusals, accept.Refusal{Cause: cause})
 			continue
 		}
 
 		safe = append(safe, m)
 	}
-	lines = output.Group(lines...)
 
 	statements := statementsFor(safe)
 	if len(statements) == 0 {
-		return lines
+		return refusals
 	}
 
-	return append(lines, "warning: host policy does not allow everything that these workloads need. To review and grant it, run:",
-		"  "+cmdline.Format("colloid cluster policy add runnerd %s", statements))
+	return append(refusals, accept.Refusal{
+		Cause:  "host policy does not allow everything that these workloads need. To review and grant it, run:",
+		Remedy: cmdline.Format("colloid cluster policy add runnerd %s", statements),
+	})
 }
 
 // statementsFor returns the fewest statements that meet some needs, each with its host unless it is for all.

@@ -16,7 +16,6 @@ import (
 	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
@@ -76,7 +75,7 @@ func (h *History) StoreOutcome(s *client.Session) error {
 }
 
 // RecordRefusal raises an alarm that lasts until a project is deployed again. names are the refusals that have kept it at its release.
-func RecordRefusal(s *client.Session, project string, names []accept.Name) error {
+func RecordRefusal(s *client.Session, project string, names []accept.Kind) error {
 	releases, err := s.Releases(project)
 	if err != nil || len(releases) == 0 {
 		return err
@@ -140,20 +139,14 @@ func refuseUnsaved(a *client.App, change string, failures []error) error {
 	var refusals []accept.Refusal
 	for _, err := range failures {
 		if !errors.Is(err, volumes.ErrOutOfService) {
-			cause, _, _ := strings.Cut(err.Error(), output.Detail)
-			refusals = append(refusals, accept.Refusal{Name: accept.NoSnapshot, Message: "nothing could undo what " + change +
-				" does to the data, because a snapshot has failed: " + cause + "\n  Fix that cause, and repeat the command. `colloid status` shows the volumes' alarms."})
+			refusals = append(refusals, accept.Refusal{
+				Kind:   accept.NoSnapshot,
+				Cause:  "nothing could undo what " + change + " does to the data, because a snapshot has failed: " + exit.CauseOf(err),
+				Remedy: "Fix that cause, and repeat the command. `colloid status` shows the volumes' alarms.",
+			})
 		}
 	}
-
-	var lines []string
-	for _, r := range a.Unaccepted(refusals) {
-		lines = append(lines, output.Message(r.String()))
-	}
-	if len(lines) == 0 {
-		return nil
-	}
-	return &exit.Error{Code: exit.Failed, Lines: append(output.Group(lines...), "nothing was written")}
+	return client.RefusalError(exit.Failed, a.Unaccepted(refusals), "nothing was written")
 }
 
 // SnapshotBeforeRun saves the data of a project before a one-off job runs the image of its next release. Such a job is usually

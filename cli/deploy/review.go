@@ -49,8 +49,8 @@ func Prepare(s *client.Session, goal plan.Goal) (*Change, error) {
 	}
 
 	for _, f := range c.At(plan.LevelRefuse) {
-		if f.Accept == "" && slices.Contains(unexpectedRefusals, f.Code) {
-			s.App.NoteRefusal(accept.Name(f.Code))
+		if f.Accept.Kind == "" && slices.Contains(unexpectedRefusals, f.Code) {
+			s.App.NoteRefusal(accept.Kind(f.Code))
 		}
 	}
 	if err := c.Refusal(); err != nil {
@@ -85,7 +85,7 @@ func (c *Change) Refusal() error {
 	}
 
 	status := cmp.Or(exitStatuses[refusals[0].Code], exit.Usage)
-	return &exit.Error{Code: status, Lines: append(linesOf(refusals), "nothing was written")}
+	return client.RefusalError(status, c.Refusals(), "nothing was written")
 }
 
 func linesOf(findings []plan.Finding) []string {

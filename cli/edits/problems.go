@@ -8,8 +8,7 @@ import (
 	"strings"
 
 	"colloid.net/cli/compose"
-	"colloid.net/cli/filetree"
-	"colloid.net/cli/output"
+	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -18,10 +17,7 @@ import (
 func (w *sender) problem(r *reading) api.EditProblem {
 	cause, remedy := "it keeps changing", ""
 	if r.err != nil {
-		cause, remedy, _ = strings.Cut(r.err.Error(), output.Detail)
-	}
-	if errors.Is(r.err, filetree.ErrTooLarge) {
-		cause, _, _ = strings.Cut(cause, ";") // the remedy is that for a first deploy
+		cause, remedy = exit.CauseOf(r.err), strings.ReplaceAll(exit.RemedyOf(r.err), "\n", " ")
 	}
 
 	switch {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 )
 
 // Exit statuses. They are documented in docs/reference/cli.md and `colloid help exit-codes`.
@@ -42,10 +43,20 @@ const Help = `Exit statuses of every command:
 type Error struct {
 	Code  int
 	Lines []string
-	Cause error
+	// Outcome is a last message about the whole command, such as "nothing was written". It may be empty.
+	Outcome string
+	Cause   error
 }
 
-func (f *Error) Error() string { return strings.Join(f.Lines, "\n") }
+func (f *Error) Error() string { return strings.Join(f.Messages(), "\n") }
+
+// Messages returns the lines and the outcome.
+func (f *Error) Messages() []string {
+	if f.Outcome == "" {
+		return slices.Clone(f.Lines)
+	}
+	return append(slices.Clone(f.Lines), f.Outcome)
+}
 
 func (f *Error) Unwrap() error { return f.Cause }
 
@@ -60,8 +71,8 @@ func Errorf(code int, format string, arguments ...any) error {
 		if !isError {
 			continue
 		}
-		if _, remedy, found := strings.Cut(cause.Error(), output.Detail); found {
-			text = strings.Replace(text, output.Detail+remedy, "", 1) + output.Detail + remedy
+		if remedy := RemedyOf(cause); remedy != "" {
+			text = cmdline.WithRemedy(strings.Replace(text, cmdline.WithRemedy("", remedy), "", 1), remedy)
 		}
 	}
 
@@ -74,7 +85,7 @@ func WithLine(err error, line string) error {
 	if !hasStatus {
 		failure = &Error{Code: Failed, Lines: []string{err.Error()}}
 	}
-	return &Error{Code: failure.Code, Lines: append(slices.Clone(failure.Lines), line), Cause: err}
+	return &Error{Code: failure.Code, Lines: append(failure.Messages(), line), Cause: err}
 }
 
 // Wrap puts the operation that has failed before the message of an error, and keeps its exit status. It returns nil for nil.
@@ -87,7 +98,32 @@ func Wrap(operation string, err error) error {
 	if !hasStatus {
 		return Errorf(Failed, "%s: %w", operation, err)
 	}
-	return &Error{Code: failure.Code, Lines: []string{output.Printable(operation) + ": " + err.Error()}, Cause: err}
+
+	wrapped := &Error{Code: failure.Code, Lines: []string{output.Printable(operation) + ": " + Reasons(err).Error()}, Cause: err}
+	if err == error(failure) {
+		wrapped.Outcome = failure.Outcome
+	}
+	return wrapped
+}
+
+// Reasons returns an error without its outcome, for a message that has an outcome of its own.
+func Reasons(err error) error {
+	if failure, hasStatus := err.(*Error); hasStatus {
+		return &Error{Code: failure.Code, Lines: failure.Lines, Cause: failure.Cause}
+	}
+	return err
+}
+
+// CauseOf returns what has gone wrong, without the remedy and the outcome.
+func CauseOf(err error) string {
+	cause, _ := cmdline.SplitRemedy(Reasons(err).Error())
+	return cause
+}
+
+// RemedyOf returns the sentences that follow the cause of an error, on a line each, or "".
+func RemedyOf(err error) string {
+	_, remedy := cmdline.SplitRemedy(Reasons(err).Error())
+	return remedy
 }
 
 // ErrNotLinux is the failure of a command that acts on the local host, on a system that cannot run a cell.
@@ -109,7 +145,7 @@ func Report(w io.Writer, err error) int {
 		f = &Error{Code: Usage, Lines: []string{err.Error() + "; see colloid help"}}
 	}
 
-	for _, line := range f.Lines {
+	for _, line := range f.Messages() {
 		for single := range strings.Lines(line) {
 			if !output.IsDetail(single) {
 				single = "colloid: " + single
@@ -126,5 +162,5 @@ const Interrupted = 130
 
 // Rejected returns the failure for invalid input that was found before any write.
 func Rejected(problems ...string) error {
-	return &Error{Code: Usage, Lines: append(problems, "nothing was written")}
+	return &Error{Code: Usage, Lines: problems, Outcome: "nothing was written"}
 }

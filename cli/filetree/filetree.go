@@ -42,7 +42,7 @@ func Check(name string, info fs.FileInfo, files int, bytes int64) error {
 
 	isTooLarge := info.Size() > workload.FileSizeMax || bytes+info.Size() > workload.EnvironmentSizeMax
 	if isTooLarge || files >= workload.EnvironmentFilesMax {
-		return fmt.Errorf("%s %w of %d files, %d MiB each and %d MiB in total; put the files in the image or in a volume",
+		return fmt.Errorf("%s %w of %d files, %d MiB each and %d MiB in total\n  Put the files in the image or in a volume.",
 			name, ErrTooLarge, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20)
 	}
 

@@ -38,8 +38,8 @@ installed policies. The start of the file name selects the helper, as in runnerd
 			for _, file := range files {
 				if err := checkPolicy(command.Context(), a, name, file); err != nil {
 					invalid++
-					for line := range strings.SplitSeq(err.Error(), "\n") {
-						a.Talk("%s", output.Printable(line))
+					for line := range strings.Lines(err.Error()) {
+						a.Talk("%s", output.Printable(strings.TrimSuffix(line, "\n")))
 					}
 				} else {
 					a.Data("%s: ok", file)

@@ -449,13 +449,10 @@ func (f *frameInput) Write(p []byte) (int, error) {
 // errStreamClosed means that a write failed. The goroutine that reads replies reports the cause.
 var errStreamClosed = errors.New("stream closed")
 
-// withoutName strips name from an error of package tree, for messages that already start with the name.
+// withoutName describes an error of package tree for a message that already starts with a name.
 func withoutName(err error, name string) string {
-	text := err.Error()
-	for _, front := range []string{"write ", "create ", ""} {
-		if reason, found := strings.CutPrefix(text, front+name+": "); found {
-			return reason
-		}
+	if entry, isAboutEntry := errors.AsType[*tree.EntryError](err); isAboutEntry && entry.Name == name {
+		return entry.Err.Error()
 	}
-	return text
+	return err.Error()
 }

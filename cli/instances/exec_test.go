@@ -93,12 +93,9 @@ func TestRefusedIsNotLost(t *testing.T) {
 }
 
 func TestCopyErrorsMentionPathOnce(t *testing.T) {
-	for text, want := range map[string]string{
-		"write rnd: no space left on device": "no space left on device", "create rnd: x": "x", "rnd: permission denied": "permission denied",
-		"write d/rnd: no space left on device": "write d/rnd: no space left on device", "invalid archive": "invalid archive",
-	} {
-		if got := withoutName(errors.New(text), "rnd"); got != want {
-			t.Errorf("%q becomes %q", text, got)
+	for name, want := range map[string]string{"rnd": "the disk is full", "d/rnd": "write d/rnd: the disk is full"} {
+		if got := withoutName(&tree.EntryError{Operation: "write", Name: name, Err: errors.New("the disk is full")}, "rnd"); got != want {
+			t.Errorf("the error for %s becomes %q", name, got)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func (e unnamedError) Error() string {
 
 // Refusal returns the refusal for a candidate with an obstacle.
 func (c Candidate) Refusal() accept.Refusal {
-	return accept.Refusal{Name: accept.StaleDirectory, Message: fmt.Sprintf("%s cannot be live, and would keep old data: %v", c.Name, c.Obstacle)}
+	return accept.Because(fmt.Errorf("%s cannot be live, and would keep old data: %w", c.Name, c.Obstacle)).Until(accept.StaleDirectory, c.Path)
 }
 
 func (c Candidate) isInProject() bool { return isInProject(c.Project, c.Path) }

@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/docker/movedlist"
+	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/hostaccess"
@@ -81,10 +82,12 @@ func CheckBackups(ctx context.Context, s *client.Session, all []Candidate) []acc
 		return nil
 	}
 
-	cause, _, _ := strings.Cut(err.Error(), "\n")
-	return []accept.Refusal{{Name: accept.NoBackup, Message: "the data would have no backup that is known to work: " + cause + "\n" +
-		"  A backup with --one-file-system skips a live directory, and some backup programs succeed while that directory is locked.\n" +
-		"  Set up Colloid's backups as the guide \"Backups\" shows, and check them with `colloid backups ls`."}}
+	return []accept.Refusal{{
+		Kind:  accept.NoBackup,
+		Cause: "the data would have no backup that is known to work: " + exit.CauseOf(err),
+		Remedy: "A backup with --one-file-system skips a live directory, and some backup programs succeed while that directory is locked.\n" +
+			"Set up Colloid's backups as the guide \"Backups\" shows, and check them with `colloid backups ls`.",
+	}}
 }
 
 // askDestination returns nil if a backup destination lists its backups.

@@ -1,6 +1,7 @@
 package live
 
 import (
+	"errors"
 	"fmt"
 
 	"colloid.net/cli/accept"
@@ -77,7 +78,7 @@ func CheckPlaces(s *client.Session, fills []*plan.Fill) (refusals []accept.Refus
 	for _, fill := range fills {
 		isShown := func(path string) bool { return IsAttached(s.App, path, fill.Source.Volume) }
 		if message := misplacement(list, fill, isShown); message != "" {
-			refusals = append(refusals, accept.Refusal{Name: accept.StaleDirectory, Message: message})
+			refusals = append(refusals, accept.Because(errors.New(message)).Until(accept.StaleDirectory, filetree.ResolveNew(fill.Source.Directory)))
 		}
 	}
 

@@ -1,9 +1,11 @@
 package plan
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
+	"colloid.net/cli/accept"
 	"colloid.net/internal/workload"
 )
 
@@ -69,7 +71,7 @@ func (st *Step) OnlyAdoptsEdits() bool {
 }
 
 // checkEdits keeps a file from another machine from undoing the edits on a host, such as a renewed certificate.
-func checkEdits(_ *judge, st *Step) []string {
+func checkEdits(_ *judge, st *Step) []accept.Refusal {
 	losesEdit := func(old revision) bool {
 		return old.MayHaveEdit() && old.EnvironmentDigest != st.Spec.EnvironmentDigest && old.EnvironmentDigest != st.CoversEdits
 	}
@@ -86,10 +88,13 @@ func checkEdits(_ *judge, st *Step) []string {
 		paths += " and more"
 	}
 
-	const remedy = "\n  Get the deployed files with `colloid cp`"
+	r := accept.Refusal{Kind: accept.DiscardEdits, Object: st.Name()}
 	if slices.ContainsFunc(st.previous, revision.HasRestoredEdit) {
-		return fault("%s: this would replace %s, and the backup had changes that were made on a host"+remedy+".", st.Name(), paths)
+		r.Cause = fmt.Sprintf("%s: this would replace %s, and the backup had changes that were made on a host", st.Name(), paths)
+		r.Remedy = "Get the deployed files with `colloid cp`."
+	} else {
+		r.Cause = fmt.Sprintf("%s: this would discard the changes that were made to %s on a host", st.Name(), paths)
+		r.Remedy = "Get the deployed files with `colloid cp`, or run the command as root on that host."
 	}
-	return fault("%s: this would discard the changes that were made to %s on a host"+remedy+
-		", or run the command as root on that host.", st.Name(), paths)
+	return []accept.Refusal{r}
 }

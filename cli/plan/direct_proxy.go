@@ -56,10 +56,10 @@ func gainsRoute(st *Step) bool {
 }
 
 // checkOwnDirectProxy refuses a route beside a direct proxy that this command defines, and can therefore put behind the edge.
-func checkOwnDirectProxy(j *judge, st *Step) []string {
+func checkOwnDirectProxy(j *judge, st *Step) []accept.Refusal {
 	for _, proxy := range j.Steps {
 		if proxy.Spec.Direct && proxy.Origin.isFile() {
-			return fault("%s: %s", st.Name(), cmdline.BehindDirectProxy(proxy.Name()))
+			return []accept.Refusal{{Kind: accept.BehindEdge, Cause: st.Name() + ": " + cmdline.BehindDirectProxy(proxy.Name())}}
 		}
 	}
 	return nil

@@ -49,10 +49,10 @@ func TestARouteIsRefusedBesideADirectProxy(t *testing.T) {
 		says     string
 	}{
 		{routedSite, nil, "`colloid up -d --accept behind-edge` in the directory of project gate"},
-		{routedSite, accept.Set{accept.BehindEdge}, "in the directory of project gate"},
+		{routedSite, accept.Set{{Kind: accept.BehindEdge}}, "in the directory of project gate"},
 		{plainProxy + routedSite, nil, "add --accept behind-edge"},
 		{"spread proxy { project gate; port 80:80; ingress a.example.com }", nil, "add --accept behind-edge"},
-		{plainProxy + routedSite, accept.Set{accept.BehindEdge}, ""},
+		{plainProxy + routedSite, accept.Set{{Kind: accept.BehindEdge}}, ""},
 	} {
 		goal := goalOf(t, test.file)
 		goal.Accepted, goal.Force = test.accepted, true

@@ -90,10 +90,10 @@ type Finding struct {
 	Key   string // of the workload that it concerns
 	// Text states the finding, on one line.
 	Text string
-	// Remedy has the further lines of the message, and may be empty.
+	// Remedy has the further lines of the message without their indentation, and may be empty.
 	Remedy string
 	// Accept lifts a refusal, unless it is empty.
-	Accept accept.Name
+	Accept accept.Choice
 	// IsRepeated marks a note about a part of a definition that has been deployed before.
 	IsRepeated bool
 	// IsOverridden marks a note that would be a refusal without Goal.Force.
@@ -106,9 +106,9 @@ const detail = "\n  "
 // String returns the whole message.
 func (f Finding) String() string { return f.Refusal().String() }
 
-// Refusal returns the message apart from the name that lifts it.
+// Refusal returns the finding as a reason not to go on.
 func (f Finding) Refusal() accept.Refusal {
-	return accept.Refusal{Message: strings.TrimSuffix(f.Text+detail+f.Remedy, detail), Name: f.Accept}
+	return accept.Refusal{Kind: f.Accept.Kind, Object: f.Accept.Object, Cause: f.Text, Remedy: f.Remedy}
 }
 
 // Note is a remark about a definition.

@@ -21,7 +21,7 @@ type Goal struct {
 
 	// Force overrides the refusals that an operator may know better about, and overwrites concurrent changes.
 	Force bool
-	// Accepted lifts the refusals that have a name. Force lifts none of those.
+	// Accepted lifts the refusals that have a kind. Force lifts none of those.
 	Accepted accept.Set
 	// Resolves is the digest of the concurrent values that the operator has seen, and that the goal's one workload replaces.
 	Resolves string

@@ -23,8 +23,8 @@ type guard struct {
 	// part is the subject of a note, or nil.
 	part Part
 
-	// accept lifts a refusal, unless it is empty.
-	accept accept.Name
+	// refuse takes the place of check for the refusals that --accept lifts.
+	refuse func(*judge, *Step) []accept.Refusal
 
 	yieldsToForce bool
 	// sparesRestores is set if the trouble cannot arise when the data returns too, or must not keep it from returning. A restore
@@ -49,10 +49,10 @@ var guards = []guard{
 	{code: CodeDataLeft, level: LevelRefuse, concerns: isRedefined, check: checkKindChange, yieldsToForce: true},
 	{code: CodeUnreadGroup, level: LevelRefuse, concerns: isRedefined, check: checkUnreadGroups, yieldsToForce: true},
 
-	{code: CodeVolumeDropped, level: LevelRefuse, concerns: isRedefined, check: checkDroppedVolumes, accept: accept.DropVolume},
-	{code: CodeVolumeMissing, level: LevelRefuse, concerns: isRedefined, check: checkExternalVolumes, accept: accept.NewVolume},
-	{code: CodeOldFiles, level: LevelRefuse, concerns: isRedefined, check: checkOldFiles, accept: accept.OldFiles},
-	{code: CodeEditDiscarded, level: LevelRefuse, concerns: isRedefined, check: checkEdits, accept: accept.DiscardEdits},
+	{code: CodeVolumeDropped, level: LevelRefuse, concerns: isRedefined, refuse: checkDroppedVolumes},
+	{code: CodeVolumeMissing, level: LevelRefuse, concerns: isRedefined, refuse: checkExternalVolumes},
+	{code: CodeOldFiles, level: LevelRefuse, concerns: isRedefined, refuse: checkOldFiles},
+	{code: CodeEditDiscarded, level: LevelRefuse, concerns: isRedefined, refuse: checkEdits},
 	{code: CodeVolumeScaled, level: LevelRefuse, concerns: isWritten, check: checkSharedImageVolumes, sparesRestores: true},
 
 	{code: CodeSecondWriter, level: LevelRefuse, concerns: isRedefined, check: checkSecondWriter},
@@ -60,7 +60,7 @@ var guards = []guard{
 	{code: CodeImportInUse, level: LevelRefuse, concerns: always, check: checkImportsAreIdle},
 	{code: CodeUnknownHost, level: LevelRefuse, concerns: isRedefined, check: checkHostNames, sparesRestores: true},
 	{code: CodeRouteTaken, level: LevelRefuse, concerns: isRedefined, check: checkRoutes},
-	{code: CodeDirectProxy, level: LevelRefuse, concerns: gainsRoute, check: checkOwnDirectProxy, accept: accept.BehindEdge},
+	{code: CodeDirectProxy, level: LevelRefuse, concerns: gainsRoute, refuse: checkOwnDirectProxy},
 	{code: CodeDirectProxy, level: LevelRefuse, concerns: gainsRoute, check: checkOtherDirectProxy},
 	{code: CodeVIPTaken, level: LevelRefuse, concerns: isRedefined, check: checkVIPs},
 	{code: CodeGroupPort, level: LevelRefuse, concerns: isRedefined, check: checkGroupPorts},
@@ -68,7 +68,7 @@ var guards = []guard{
 	{code: CodeMixedVersions, level: LevelRefuse, concerns: isRedefined, check: checkHostsCanRead, sparesRestores: true},
 
 	// A restore lists the routes that it opens, and asks.
-	{code: CodeGuardLost, level: LevelRefuse, concerns: isRedefined, check: checkReturningRoutes, accept: accept.OpenPorts, sparesRestores: true},
+	{code: CodeGuardLost, level: LevelRefuse, concerns: isRedefined, refuse: checkReturningRoutes, sparesRestores: true},
 
 	{code: CodeFailoverLost, level: LevelAsk, concerns: isRedefined, check: checkFailover},
 	{code: CodeSourceNetwork, level: LevelAsk, concerns: isRedefined, check: checkSourceNetworks},
@@ -140,7 +140,12 @@ func (j *judge) run(g guard) {
 	for _, st := range j.Steps {
 		// A conflict invites --force, so the operator must see all that this would override.
 		isMoot := st.awaitsForce && g.level != LevelRefuse
-		if isMoot || j.isAccepted(st, g.accept) || !g.concerns(st) {
+		if isMoot || !g.concerns(st) {
+			continue
+		}
+
+		if g.refuse != nil {
+			j.reportStanding(g, st)
 			continue
 		}
 
@@ -151,7 +156,15 @@ func (j *judge) run(g guard) {
 			}
 
 			isRepeated := g.part != nil && st.keeps(g.part)
-			j.report(Finding{Code: g.code, Level: g.level, Key: st.Key, Text: message, Accept: g.accept, IsRepeated: isRepeated})
+			j.report(Finding{Code: g.code, Level: g.level, Key: st.Key, Text: message, IsRepeated: isRepeated})
+		}
+	}
+}
+
+func (j *judge) reportStanding(g guard, st *Step) {
+	for _, r := range g.refuse(j, st) {
+		if !j.isAccepted(st, r) {
+			j.report(Finding{Code: g.code, Level: g.level, Key: st.Key, Text: r.Cause, Remedy: r.Remedy, Accept: r.Choice()})
 		}
 	}
 }

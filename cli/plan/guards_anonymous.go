@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/cli/accept"
 	"colloid.net/internal/workload"
 )
 
@@ -36,16 +37,21 @@ func (st *Step) dropsImageVolume(v workload.Volume) bool {
 }
 
 // checkDroppedVolumes refuses to hide the data in an image's VOLUME. No line of the file shows that the service has that data.
-func checkDroppedVolumes(_ *judge, st *Step) (messages []string) {
+func checkDroppedVolumes(_ *judge, st *Step) (refusals []accept.Refusal) {
 	for _, old := range st.previous {
 		for _, v := range old.Volumes {
-			if st.dropsImageVolume(v) {
-				messages = append(messages, fmt.Sprintf("%s would start without its data in %s, because the file mounts something else there\n"+
-					"  To keep that data in the volume %s, remove the mount, or mount a new named volume there.", st.Name(), v.MountPath, v.Name))
+			if !st.dropsImageVolume(v) {
+				continue
 			}
+
+			refusals = append(refusals, accept.Refusal{
+				Kind: accept.DropVolume, Object: v.Name,
+				Cause:  fmt.Sprintf("%s would start without its data in %s, because the file mounts something else there", st.Name(), v.MountPath),
+				Remedy: fmt.Sprintf("To keep that data in the volume %s, remove the mount, or mount a new named volume there.", v.Name),
+			})
 		}
 	}
-	return messages
+	return refusals
 }
 
 // checkSharedImageVolumes refuses further containers for a service whose image's VOLUME is replicated. Each would get a volume of
@@ -69,31 +75,35 @@ func cannotScale(v workload.Volume) string {
 
 // checkOldFiles refuses to run a new image on the files that an earlier one has put into an anonymous volume. After `down`, Docker
 // would make a new volume. Colloid empties none by itself, because the images of some databases have files at the path of their data.
-func checkOldFiles(_ *judge, st *Step) (messages []string) {
+func checkOldFiles(_ *judge, st *Step) (refusals []accept.Refusal) {
 	for _, old := range st.OldFiles {
+		r := accept.Refusal{Kind: accept.OldFiles, Object: st.Name()}
 		if old.Doubt != "" {
-			messages = append(messages, fmt.Sprintf("%s: cannot tell whether the anonymous volume at %s hides files of the new image: %s\n"+
-				"  Fix that cause, and repeat the command.", st.Name(), old.Path, old.Doubt))
-			continue
+			r.Cause = fmt.Sprintf("%s: cannot tell whether the anonymous volume at %s hides files of the new image: %s", st.Name(), old.Path, old.Doubt)
+			r.Remedy = "Fix that cause, and repeat the command."
+		} else {
+			r.Cause = fmt.Sprintf("%s: the new image has other files in %s, but the anonymous volume there keeps the old ones", st.Name(), old.Path)
+			r.Remedy = "To take a snapshot, and then replace all of the volume's content with the image's files, add -V."
 		}
-
-		messages = append(messages, fmt.Sprintf("%s: the new image has other files in %s, but the anonymous volume there keeps the old ones\n"+
-			"  To take a snapshot, and then replace all of the volume's content with the image's files, add -V.", st.Name(), old.Path))
+		refusals = append(refusals, r)
 	}
-	return messages
+	return refusals
 }
 
 // checkExternalVolumes refuses to create a volume that the file expects to exist. A mistyped name would start an empty database.
-func checkExternalVolumes(j *judge, st *Step) (messages []string) {
+func checkExternalVolumes(j *judge, st *Step) (refusals []accept.Refusal) {
 	if st.AwaitsImport || j.goal.CopyOf != "" {
 		return nil
 	}
 
 	for _, name := range st.MissingVolumes {
 		if source, isFilled := st.Sources[name]; !isFilled || source.IsMissing {
-			messages = append(messages, fmt.Sprintf("%s: the external volume %s does not exist, so the service would start without data\n"+
-				"  Check the name against `colloid volumes`. To fill a new volume from an archive, deploy with --await-import.", st.Name(), name))
+			refusals = append(refusals, accept.Refusal{
+				Kind: accept.NewVolume, Object: name,
+				Cause:  fmt.Sprintf("%s: the external volume %s does not exist, so the service would start without data", st.Name(), name),
+				Remedy: "Check the name against `colloid volumes`. To fill a new volume from an archive, deploy with --await-import.",
+			})
 		}
 	}
-	return messages
+	return refusals
 }

@@ -169,7 +169,9 @@ func (d *Desired) Name() string { return nameOf(d.Key) }
 
 // report adds a finding, whose Text may still include the remedy.
 func (p *planner) report(f Finding) {
-	f.Text, f.Remedy, _ = strings.Cut(f.Text, detail)
+	if f.Remedy == "" {
+		f.Text, f.Remedy = cmdline.SplitRemedy(f.Text)
+	}
 	if !slices.Contains(p.Findings, f) {
 		p.Findings = append(p.Findings, f)
 	}
@@ -180,13 +182,13 @@ func (p *planner) refuse(code Code, key, format string, arguments ...any) {
 }
 
 // isAccepted reports whether this command, or an earlier one for the same service, has lifted a refusal.
-func (p *planner) isAccepted(st *Step, name accept.Name) bool {
-	return p.goal.Accepted.Has(name) || slices.Contains(st.Spec.Accepted, string(name))
+func (p *planner) isAccepted(st *Step, r accept.Refusal) bool {
+	return p.goal.Accepted.Lifts(r.Kind, r.Object) || slices.Contains(st.Spec.Accepted, string(r.Kind))
 }
 
 // override reports a refusal that Goal.Force lifts, without its remedy.
 func (p *planner) override(code Code, key, message string) {
-	text, _, _ := strings.Cut(message, detail)
+	text, _ := cmdline.SplitRemedy(message)
 	p.report(Finding{Code: code, Key: key, Text: "warning: --force overrides this: " + text, IsOverridden: true})
 }
 

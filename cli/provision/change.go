@@ -11,7 +11,6 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
@@ -131,7 +130,7 @@ func openChange(ctx context.Context, a *client.App, o options) (*change, error) 
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, errNoFile(target)
 	case err != nil:
-		return nil, &exit.Error{Code: exit.Usage, Lines: strings.Split(err.Error(), "\n")}
+		return nil, &exit.Error{Code: exit.Usage, Lines: []string{err.Error()}}
 	case f.Cluster != target.Cluster:
 		return nil, exit.Errorf(exit.Usage, "%s describes another cluster than context %s\n"+
 			"  Set up the context with `colloid context set`.", path, target.Name)
@@ -422,7 +421,7 @@ func (failures joinFailures) withdraw(c *change) (lines []string, err error) {
 			continue
 		}
 
-		lines = append(lines, strings.Split(failures[h].Error(), "\n")...)
+		lines = append(lines, failures[h].Error())
 		if h.isAdded && !h.hasEntered {
 			c.file.Hosts = slices.DeleteFunc(c.file.Hosts, func(entry *clusterfile.Host) bool { return entry == h.entry })
 			lines = append(lines, fmt.Sprintf("%s was not added to the cluster", h.destination))

@@ -133,10 +133,11 @@ func openPortRefusals(specs map[string]*workload.Spec, firewalls func() []*firew
 				continue
 			}
 
-			refusals = append(refusals, accept.Refusal{Name: accept.OpenPorts, Message: fmt.Sprintf(
-				"a new host would publish port %s of %s on all its addresses, and no other host's firewall guards it there\n"+
-					"  To keep a port private, publish it on 127.0.0.1 or on one host's address, or first give the new host the same firewall.",
-				port, client.NameOf(key))})
+			refusals = append(refusals, accept.Refusal{
+				Kind: accept.OpenPorts, Object: port.HostString(),
+				Cause:  fmt.Sprintf("a new host would publish port %s of %s on all its addresses, and no other host's firewall guards it there", port, client.NameOf(key)),
+				Remedy: "To keep a port private, publish it on 127.0.0.1 or on one host's address, or first give the new host the same firewall.",
+			})
 		}
 	}
 	return refusals

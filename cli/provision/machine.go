@@ -127,7 +127,7 @@ func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*ma
 
 // unchanged returns the failure for problems that were found before any change.
 func unchanged(problems ...string) error {
-	return &exit.Error{Code: exit.Failed, Lines: append(output.Group(problems...), "no host was changed")}
+	return &exit.Error{Code: exit.Failed, Lines: output.Group(problems...), Outcome: "no host was changed"}
 }
 
 func parseFacts(text string) map[string]string {

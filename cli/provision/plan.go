@@ -51,7 +51,7 @@ func (c *change) plan(ctx context.Context) error {
 		h := c.hosts[entry]
 		h.entry = entry
 		if err := c.planHost(ctx, h); err != nil {
-			problems = append(problems, strings.Split(err.Error(), "\n")...)
+			problems = append(problems, err.Error())
 		}
 	}
 

@@ -355,7 +355,7 @@ func runTrial(ctx context.Context, f *file, step string, first uint64) (string, 
 	if err != nil {
 		return "", f.machine.failure("test the witness", fmt.Errorf("%s\n"+
 			"  Check the URL, the credentials and the firewalls. The witness must run outside the cluster, and support conditional writes.",
-			strings.TrimPrefix(f.hideSecrets(err.Error()), "blockd: ")))
+			f.hideSecrets(err.Error())))
 	}
 	return report, nil
 }

@@ -273,8 +273,7 @@ func (r *restoreRun) planAll(w *work, now cluster) error {
 	for _, project := range r.sources.projects(now) {
 		r.results.try(project, func() error { return r.planFromBackup(w, project, now) })
 		if err := r.results[project]; err != nil {
-			cause, _, _ := strings.Cut(err.Error(), "\n")
-			r.app.Talk("  SKIP project %s: %s", project, cause)
+			r.app.Talk("  SKIP project %s: %s", project, exit.CauseOf(err))
 		}
 	}
 

@@ -24,9 +24,11 @@ func openPortRefusals(selections []*selection, cluster string) (refusals []accep
 					continue
 				}
 
-				refusals = append(refusals, accept.Refusal{Name: accept.OpenPorts, Message: fmt.Sprintf(
-					"these hosts would publish port %s of %s on all their addresses, and a backup has no firewall's rules\n"+
-						"  If that port was private, first give each host the same firewall as before.", port, client.NameOf(d.Key))})
+				refusals = append(refusals, accept.Refusal{
+					Kind: accept.OpenPorts, Object: port.HostString(),
+					Cause:  fmt.Sprintf("these hosts would publish port %s of %s on all their addresses, and a backup has no firewall's rules", port, client.NameOf(d.Key)),
+					Remedy: "If that port was private, first give each host the same firewall as before.",
+				})
 			}
 		}
 	}

@@ -2,8 +2,8 @@ package volumes
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"colloid.net/cli/client"
@@ -215,11 +215,7 @@ func (c *Client) promote(empty, confirmed bool) error {
 }
 
 func (c *Client) announce(successor api.VolumeReplica) {
-	loss, advice, _ := strings.Cut(c.describeLoss(successor), output.Detail)
-	c.app.Talk("%s will own volume %s; %s", client.CellName(c.status, successor.Cell), c.Name, loss)
-	for line := range strings.Lines(advice) {
-		c.app.Talk("  %s", strings.TrimSpace(line))
-	}
+	c.app.TalkGrouped([]string{fmt.Sprintf("%s will own volume %s; %s", client.CellName(c.status, successor.Cell), c.Name, c.describeLoss(successor))})
 }
 
 func warnOfOldOwner(a *client.App, host string) {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
@@ -190,8 +191,15 @@ func NoteDeparture(a *client.App, status *api.Status, cell string) {
 	}
 }
 
-// WarnOfLostData warns if a dead cell may have the only current data of some volumes, and reports whether it may.
-func WarnOfLostData(a *client.App, status *api.Status, cell string) bool {
+// WarnOfLostData is like RefuseLostData for a command that shows a plan, and asks about all of it.
+func WarnOfLostData(a *client.App, status *api.Status, cell string) {
+	for _, r := range RefuseLostData(status, cell) {
+		a.TalkGrouped([]string{"warning: " + r.Message()})
+	}
+}
+
+// RefuseLostData refuses to remove a cell that may have the only current data of some volumes.
+func RefuseLostData(status *api.Status, cell string) []accept.Refusal {
 	var names []string
 	for _, v := range status.Volumes {
 		if mayHaveOnlyCopy(&v, cell) {
@@ -199,12 +207,14 @@ func WarnOfLostData(a *client.App, status *api.Status, cell string) bool {
 		}
 	}
 	if len(names) == 0 {
-		return false
+		return nil
 	}
 
-	a.Talk("warning: %s may have the only current data of these volumes: %s\n"+
-		"  To keep that data, bring the host back instead.", client.HostOf(status, cell), strings.Join(names, ", "))
-	return true
+	return []accept.Refusal{{
+		Kind: accept.LoseData, Object: client.CellName(status, cell),
+		Cause:  client.HostOf(status, cell) + " may have the only current data of these volumes: " + strings.Join(names, ", "),
+		Remedy: "To keep that data, bring the host back instead.",
+	}}
 }
 
 // mayHaveOnlyCopy reports whether the other reachable replicas of a volume may lack writes that a cell has. A snapshot volume

@@ -254,7 +254,7 @@ func (d *directoryChoice) attachable(filled []*volumes.Fill) (names []string) {
 
 // refuseScript returns the refusal for a script that could attach some directories, and has not said whether it wants to.
 func refuseScript(all []live.Candidate) accept.Refusal {
-	return accept.Refusal{Name: accept.StaleDirectory, Message: "a script must choose whether this host shares " + namesOfDirectories(all) + " with the services\n" +
+	return accept.Refusal{Kind: accept.StaleDirectory, Cause: "a script must choose whether this host shares " + namesOfDirectories(all) + " with the services\n" +
 		"  With --attach, the directory has the current data, as under Docker. Deleting its files then deletes the data.\n" +
 		"  With --attach=false, it keeps today's files, and a backup of that path gets no new data."}
 }

@@ -61,7 +61,7 @@ func TestAFirstDeployRefusesADirectoryThatItCannotAttach(t *testing.T) {
 		{name: "build context", keys: "build: ., " + data, use: started, result: plan.Created, want: ".dockerignore"},
 		{name: "no access to root", keys: data, use: started, result: plan.Created, want: "./data cannot be live"},
 		{name: "no start", keys: data, use: stopped, result: plan.Created, want: "--no-start"},
-		{name: "accepted", keys: data, use: stopped, result: plan.Created, accepted: accept.Set{accept.StaleDirectory}},
+		{name: "accepted", keys: data, use: stopped, result: plan.Created, accepted: accept.Set{{Kind: accept.StaleDirectory}}},
 		{name: "missing", keys: "volumes: [./absent:/data]", use: plan.Use{IsNew: true, IsUsed: true}, result: plan.Created},
 		{name: "deployed, and never started", keys: data, use: stopped, result: plan.Unchanged},
 		{name: "filled earlier", keys: data, use: plan.Use{IsAwaited: true, IsUsed: true}, result: plan.Updated},
@@ -82,7 +82,7 @@ func TestAFirstDeployRefusesADirectoryThatItCannotAttach(t *testing.T) {
 				t.Fatalf("the refusals are %v, with the error %v; want %q", refusals, err, test.want)
 			}
 			for _, r := range refusals {
-				if r.Name != accept.StaleDirectory || !strings.Contains(r.Message, test.want) {
+				if r.Kind != accept.StaleDirectory || !strings.Contains(r.Message(), test.want) {
 					t.Errorf("the refusal is %q, want %q", r, test.want)
 				}
 			}

@@ -97,7 +97,7 @@ func (f *buildFlags) buildImages(ctx context.Context, a *client.App, project *co
 		a.Talk("%s: building with %s", build.Image, b)
 		build.Arguments = slices.Insert(build.Arguments, slices.Index(build.Arguments, "--"), f.arguments...)
 		if err := runBuild(ctx, a, b, project, build); err != nil {
-			return &exit.Error{Code: exit.Failed, Lines: []string{build.Image + ": " + err.Error(), "nothing was written"}, Cause: ctx.Err()}
+			return &exit.Error{Code: exit.Failed, Lines: []string{build.Image + ": " + err.Error()}, Outcome: "nothing was written", Cause: ctx.Err()}
 		}
 	}
 

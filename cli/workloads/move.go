@@ -25,7 +25,7 @@ type moveFlags struct {
 }
 
 func (f *moveFlags) register(a *client.App, command *cobra.Command) {
-	a.RegisterAccept(command, move.AcceptNames...)
+	a.RegisterAccept(command, move.Kinds...)
 	command.Flags().StringSliceVar(&f.projects, "from-docker", nil,
 		"move these `PROJECTS` from this host's Docker without a question: this one, and all that share networks with it")
 	command.Flags().BoolVar(&f.link, "link-docker", true, "in a move, send docker commands for moved projects to Colloid")

@@ -44,7 +44,7 @@ func (f *applyFlags) findOldFiles(ctx context.Context, s *client.Session, projec
 			if err := c.chooseRenewed(ctx, s, len(named) > 0 && isNamed(project.Project, d.Name(), named)); err != nil {
 				return err
 			}
-		case hasNewImage && !s.App.Accepted.Has(accept.OldFiles) && followsDown(s, c.old):
+		case hasNewImage && !s.App.Accepted.Lifts(accept.OldFiles, d.Name()) && followsDown(s, c.old):
 			c.reportOld(ctx, s, project.ServiceOf(d.Name()))
 		}
 	}
@@ -103,7 +103,7 @@ func (c fileComparison) reportOld(ctx context.Context, s *client.Session, servic
 	doubt := ""
 	if err != nil {
 		stale = c.volumes
-		doubt, _, _ = strings.Cut(err.Error(), "\n")
+		doubt = exit.CauseOf(err)
 	}
 
 	for _, v := range stale {

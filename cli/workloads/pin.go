@@ -77,7 +77,7 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored *client.Regis
 	}
 
 	if len(problems) > 0 {
-		return &exit.Error{Code: code, Lines: append(problems, "nothing was written")}
+		return &exit.Error{Code: code, Lines: problems, Outcome: "nothing was written"}
 	}
 
 	return nil

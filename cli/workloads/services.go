@@ -69,7 +69,7 @@ func inspectPinnedImages(a *client.App, tags *images.TagResolver, stored *client
 			remedy := cmp.Or(images.RemedyFor(d.Spec.Image, operator.CauseOf(err)),
 				"\n  Try again once the registry supplies that digest, or send the image with `colloid images push`.")
 			problem := fmt.Sprintf("%s: %s: cannot read which VOLUMEs the image declares: %v%s", d.Place, d.Name(), err, remedy)
-			return &exit.Error{Code: exit.Failed, Lines: []string{problem, "nothing was written"}}
+			return &exit.Error{Code: exit.Failed, Lines: []string{problem}, Outcome: "nothing was written"}
 		default:
 			d.addNote("warning: %s: cannot read which VOLUMEs the image declares: %v\n"+
 				"  Mount a volume wherever the image keeps data. Otherwise an update may discard that data.", d.Name(), err)

@@ -135,7 +135,7 @@ func (u *hostUpdate) plan(ctx context.Context, s *client.Session, list movedlist
 
 		p := &olderProject{app: u.app, entry: entry, specs: specs, force: u.force}
 		if err := p.examine(ctx, s); err != nil {
-			refusals = append(refusals, accept.Refusal{Message: entry.Name + ": " + err.Error()})
+			refusals = append(refusals, accept.Because(exit.Wrap(entry.Name, exit.Reasons(err))))
 			continue
 		}
 
@@ -164,11 +164,11 @@ func (u *hostUpdate) refuse(ctx context.Context, s *client.Session, refusals []a
 
 	switch err := hostsetup.CheckRoot(ctx, u.app); {
 	case status.Cell.Version != version.String():
-		refusals = []accept.Refusal{{Message: "this host runs version " + status.Cell.Version + "\n  Run `colloid cells upgrade` first."}}
+		refusals = []accept.Refusal{{Cause: "this host runs version " + status.Cell.Version, Remedy: "Run `colloid cells upgrade` first."}}
 	case operator.Role == trust.RoleDeploy:
-		refusals = []accept.Refusal{{Message: "only an admin can update a host\n  Use the account with which you moved the projects."}}
+		refusals = []accept.Refusal{{Cause: "only an admin can update a host", Remedy: "Use the account with which you moved the projects."}}
 	case err != nil:
-		refusals = []accept.Refusal{{Message: err.Error()}}
+		refusals = []accept.Refusal{accept.Because(err)}
 	}
 
 	return u.app.Refuse(exit.Usage, refusals)

@@ -107,7 +107,7 @@ func TestMoveRefusesWhatWouldBreak(t *testing.T) {
 	}
 
 	refuses("the service tool, which the Compose files lack", "the container backup also uses",
-		"the container proxy shares the network proxy", "docker network disconnect proxy proxy", "--accept stop-proxy")
+		"the container proxy shares the network proxy", "docker network disconnect proxy proxy", "--accept stop=proxy")
 	h.asRoot("docker rm -f blog-tool-1 backup; docker network disconnect proxy proxy")
 	refuses("need port 80")
 

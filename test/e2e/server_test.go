@@ -286,10 +286,10 @@ func TestEdgeTakesOverFromTraefik(t *testing.T) {
 	h.initCluster()
 
 	const move = "cd shop; colloid up --from-docker=shop,blog --accept no-backup"
-	t.Log(h.expectAs("admin", 2, move, "traefik cannot move", "--accept stop-traefik", "web would have no URL"))
+	t.Log(h.expectAs("admin", 2, move, "traefik cannot move", "--accept stop=traefik", "web would have no URL"))
 	h.expectAs("admin", 2, move+" --accept stop-traefik", "web would have no URL")
 	h.asAdmin("for site in shop blog; do echo 'x-colloid: {traefik: {websecure: public}}' >>$site/compose.yaml; done")
-	h.expectAs("admin", 2, move+" --force --yes", "--accept stop-traefik")
+	h.expectAs("admin", 2, move+" --force --yes", "--accept stop=traefik")
 
 	h.trapDocker()
 	h.asRoot("echo events >/run/trap")

@@ -241,7 +241,7 @@ func TestTheLastOfThreeHostsGivesUpTheOthers(t *testing.T) {
 
 	f.run(last, 0, "volume", "promote", "db", "--yes")
 	for _, id := range lost {
-		f.awaitOutput(last, id+" forgotten", "cells", "forget", id, "--yes")
+		f.awaitOutput(last, id+" forgotten", "cells", "forget", id, "--yes", "--accept", "lose-data="+id)
 	}
 	f.served(f.Running(), "ok")
 	f.expectCount(3)
@@ -467,7 +467,7 @@ func recoverOnRestoredHosts(t *testing.T, haveMoved bool) {
 	f.run(f.Cells[0], 0, "volume", "promote", "db", "--yes")
 	f.served(f.Running(), "ok", "degraded")
 	for _, id := range former {
-		f.run(f.Cells[0], 0, "cells", "forget", "--yes", id)
+		f.run(f.Cells[0], 0, "cells", "forget", "--yes", "--accept", "lose-data="+id, id)
 	}
 
 	f.served(f.Running(), "ok")

@@ -90,8 +90,11 @@ func TestForgetAsksBeforeItGivesUpTheOnlyCurrentData(t *testing.T) {
 		if strings.Contains(r.Errors, "only current data of these volumes: db-0") != c.asks || (r.Exit != 0) != c.asks {
 			t.Errorf("%s: exit %d: %s", name, r.Exit, r.Errors)
 		}
-		if r := d.Run("", "cells", "forget", "two", "--yes"); r.Exit != 0 {
+		if r := d.Run("", "cells", "forget", "two", "--yes", "--accept", "lose-data"); (r.Exit != 0) != c.asks {
 			t.Errorf("%s: with --yes, exit %d: %s", name, r.Exit, r.Errors)
+		}
+		if r := d.Run("", "cells", "forget", "two", "--accept", "lose-data=two"); r.Exit != 0 {
+			t.Errorf("%s: with --accept, exit %d: %s", name, r.Exit, r.Errors)
 		}
 	}
 }

@@ -137,7 +137,8 @@ func TestImageVolumeIsDroppedOnlyOnPurpose(t *testing.T) {
 
 	temporary := service("db", "tmpfs: [/data], scale: 2") + other
 	l.run(up+" --force --yes", temporary).ExpectError(t, exit.Usage, "without its data in /data", "--accept drop-volume")
-	l.must(apply+" --accept drop-volume", temporary)
+	l.run(apply+" --accept drop-volume", temporary).ExpectError(t, exit.Usage, "--accept drop-volume=shop-db-data")
+	l.must(apply+" --accept drop-volume=shop-db-data", temporary)
 	l.expectVolumes("spread.shop-db", "")
 }
 

@@ -124,7 +124,7 @@ func scenarios() []scenario {
 		{
 			code: plan.CodeVolumeDropped, level: refuse, says: "would start without its data in /cache", prepare: hasCache,
 			before: service("db", ""), after: service("db", "tmpfs: [/cache]"), through: []string{apply, apply + " --force", fromFile},
-			spares: []string{apply + " --accept drop-volume"},
+			spares: []string{apply + " --accept drop-volume=shop-db-cache"},
 		},
 		{
 			code: plan.CodeVolumeScaled, level: refuse, says: "can have only one container", prepare: hasCache,

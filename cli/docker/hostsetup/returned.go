@@ -42,11 +42,11 @@ func (r *removal) checkReturned(ctx context.Context, s *client.Session) (refusal
 
 		members, err := volumes.MountedMembers(ctx, s, r.status, v.Name)
 		if err != nil {
-			message := fmt.Sprintf("cannot tell whether Docker has the current files of %s: %v\n  See `colloid volumes`.", v.Name, err)
-			refusals = append(refusals, accept.Refusal{Name: accept.Exported, Message: message})
+			cause := fmt.Sprintf("cannot tell whether Docker has the current files of %s: %v", v.Name, err)
+			refusals = append(refusals, accept.Refusal{Kind: accept.Exported, Object: v.Name, Cause: cause, Remedy: "See `colloid volumes`."})
 		}
 		if stale := slices.DeleteFunc(members, isCurrent); len(stale) > 0 {
-			refusals = append(refusals, accept.Refusal{Name: accept.Exported, Message: r.describeExport(v.Name, stale)})
+			refusals = append(refusals, accept.Refusal{Kind: accept.Exported, Object: v.Name, Cause: r.describeExport(v.Name, stale)})
 		}
 	}
 	return refusals, nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
@@ -58,11 +57,7 @@ func (set *Set) checkSpace(ctx context.Context, s *client.Session, p *setProposa
 
 // checkPolicy refuses services that need more from host policy than the project's own containers already have.
 func (m *Move) checkPolicy(ctx context.Context, s *client.Session, p *proposal) (refusals []accept.Refusal, _ error) {
-	var advice []string
-	p.policy, advice = deploy.DividePolicy(ctx, s, p.change.Steps, m.survey.hasPrivilege)
-	for _, line := range advice {
-		refusals = append(refusals, accept.Refusal{Message: strings.TrimPrefix(line, "warning: ")})
-	}
+	p.policy, refusals = deploy.DividePolicy(ctx, s, p.change.Steps, m.survey.hasPrivilege)
 	return refusals, nil
 }
 
@@ -88,7 +83,7 @@ func (set *Set) proposePolicy(ctx context.Context, s *client.Session, p *setProp
 // checkRoot refuses an operator who could not complete the move's changes to this host.
 func (m *Move) checkRoot(ctx context.Context, _ *client.Session, _ *proposal) ([]accept.Refusal, error) {
 	if err := hostsetup.CheckRoot(ctx, m.app); err != nil {
-		return refusalsOf(err.Error()), nil
+		return []accept.Refusal{accept.Because(err)}, nil
 	}
 	return nil, nil
 }

@@ -318,7 +318,7 @@ func (m *Move) obstacles(state projectState) (messages []string) {
 	elsewhere := survey{project: m.Project, own: m.survey.own}
 	elsewhere.checkDirectory()
 	for _, r := range elsewhere.refusals {
-		messages = append(messages, r.Message)
+		messages = append(messages, r.Message())
 	}
 
 	if len(messages) > 0 {

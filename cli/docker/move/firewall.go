@@ -34,21 +34,21 @@ func firewallRefusals(rules *firewall.Rules, ports []publicPort) (refusals []acc
 
 	// Copied to the input, these rules would close SSH or guard nothing, so only the operator can translate them.
 	if limits := rules.DockerUserLimits(); len(limits) > 0 {
-		refusals = append(refusals, accept.Refusal{Name: accept.DockerUser,
-			Message: "the chain DOCKER-USER guards Docker's containers with these rules, and would not guard Colloid's:\n    " +
+		refusals = append(refusals, accept.Refusal{Kind: accept.DockerUser,
+			Cause: "the chain DOCKER-USER guards Docker's containers with these rules, and would not guard Colloid's:\n    " +
 				strings.Join(limits, "\n    ") + seeGuide})
 	}
 
 	switch limits := rules.ForwardLimits(); {
 	case rules.DropsInput():
 		for _, port := range ports {
-			if refusal := checkPortIsOpen(rules, port); refusal.Message != "" {
+			if refusal := checkPortIsOpen(rules, port); refusal.Cause != "" {
 				refusals = with(refusals, refusal)
 			}
 		}
 	case len(limits) > 0 && len(ports) > 0:
-		refusals = append(refusals, accept.Refusal{Name: accept.Firewall,
-			Message: "the forwarding rules in " + strings.Join(limits, " and ") + " may guard Docker's ports, and would not guard Colloid's" + seeGuide})
+		refusals = append(refusals, accept.Refusal{Kind: accept.Firewall,
+			Cause: "the forwarding rules in " + strings.Join(limits, " and ") + " may guard Docker's ports, and would not guard Colloid's" + seeGuide})
 	}
 
 	for _, obstacle := range rules.Obstacles() {
@@ -56,7 +56,7 @@ func firewallRefusals(rules *firewall.Rules, ports []publicPort) (refusals []acc
 		if obstacle.Commands != "" {
 			remedy = "\n  To allow that traffic, run these commands as root, and keep their rules for the next boot:\n    " + obstacle.Commands
 		}
-		refusals = append(refusals, accept.Refusal{Message: obstacle.Name + " drops the traffic of Colloid's containers" + remedy})
+		refusals = append(refusals, accept.Refusal{Cause: obstacle.Name + " drops the traffic of Colloid's containers" + remedy})
 	}
 	return refusals
 }
@@ -99,7 +99,7 @@ func checkPortIsOpen(rules *firewall.Rules, port publicPort) accept.Refusal {
 		message += fmt.Sprintf("\n  If only this host uses that %s server, write %q in the service's `ports`.", port.Database(), local)
 	case command != "":
 		message += "\n  To keep that port open to all IPv4 clients, run this as root:\n    " + command
-		return accept.Refusal{Message: message, Name: accept.Firewall}
+		return accept.Refusal{Cause: message, Kind: accept.Firewall, Object: port.HostString()}
 	}
-	return accept.Refusal{Message: message + "\n  To admit clients, write input rules for them, as in " + firewalls.Guide + ".", Name: accept.Firewall}
+	return accept.Refusal{Cause: message + "\n  To admit clients, write input rules for them, as in " + firewalls.Guide + ".", Kind: accept.Firewall, Object: port.HostString()}
 }

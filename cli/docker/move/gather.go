@@ -117,7 +117,7 @@ func (set *Set) gather(ctx context.Context, s *client.Session) error {
 		}
 
 		if n.isProject && search.isHeld[n.name] {
-			cause := cmp.Or(err, errors.New("--accept "+string(accept.StopOf(n.name))+" would leave it behind"))
+			cause := cmp.Or(err, errors.New(accept.Choice{Kind: accept.Stop, Object: n.name}.Flag()+" would leave it behind"))
 			return set.refusal(refusalsOf(n.tie + ", which cannot move now" + detailsOf(cause)))
 		}
 
@@ -137,7 +137,7 @@ func (set *Set) gather(ctx context.Context, s *client.Session) error {
 // admit returns the move of a neighbour, or the reason why there is none. Both are nil if the operator has chosen to stop the neighbour.
 func (set *Set) admit(ctx context.Context, s *client.Session, n neighbour, inventory engine.Inventory) (*Move, error) {
 	switch {
-	case set.app.Accepted.Has(accept.StopOf(n.name)):
+	case set.app.Accepted.Names(accept.Stop, n.name):
 		return nil, nil
 	case !n.isProject:
 		return nil, errors.New("it belongs to no Compose project")

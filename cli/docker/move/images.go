@@ -217,7 +217,7 @@ func (m *Move) refuseWithoutUpdates(d plan.Desired, cause error) {
 		remedy += "\n  If the image was made on this host, give its service `pull_policy: never` instead."
 	}
 
-	m.survey.refuseUntil(accept.NoUpdates, "Colloid cannot pull %s, so %s would get no updates: %v%s", d.Spec.Image,
+	m.survey.refuseUntil(accept.NoUpdates, d.Spec.Image, "Colloid cannot pull %s, so %s would get no updates: %v%s", d.Spec.Image,
 		m.Project.ServiceOf(d.Name()), cause, remedy)
 }
 

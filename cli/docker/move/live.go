@@ -73,9 +73,6 @@ func (m *Move) listedSources() (sources []movedlist.Source) {
 
 // attachDirectories is the last step of a move. It can be repeated.
 func (m *Move) attachDirectories(ctx context.Context) error {
-	// This command's --accept is about the directories that its plan has named. Without a plan, it follows a failure here.
-	acceptsFailure := m.directories == nil && m.app.Accepted.Has(accept.StaleDirectory)
-
 	var failures, stale []string
 	err := m.app.With(func(s *client.Session) error {
 		lacking, err := live.Lacking(ctx, s, m.Project)
@@ -88,11 +85,13 @@ func (m *Move) attachDirectories(ctx context.Context) error {
 				continue
 			}
 
+			// A bare kind in a script is about the directories that the plan has refused, and must not hide a later failure.
 			err := live.Attach(ctx, s, m.Project, c, live.AttachOptions{})
-			if err != nil && acceptsFailure {
+			if err != nil && m.app.Accepted.Names(accept.StaleDirectory, c.Path) {
 				stale = append(stale, c.Volume)
 			} else if err != nil {
-				failures = append(failures, err.Error())
+				refusal := accept.Refusal{Kind: accept.StaleDirectory, Object: c.Path, Cause: c.Name + " is not live, and has old data"}
+				failures = append(failures, err.Error(), refusal.String())
 			}
 		}
 		return ctx.Err()
@@ -104,7 +103,7 @@ func (m *Move) attachDirectories(ctx context.Context) error {
 	case len(failures) == 0:
 		return m.listAsStale(ctx, stale)
 	}
-	return &exit.Error{Code: exit.Failed, Lines: append(failures, "a path that is not live has old data\n  "+accept.StaleDirectory.Remedy())}
+	return &exit.Error{Code: exit.Failed, Lines: failures}
 }
 
 // recall ends a move on the host of its directories. The move is complete even if that fails, and need not be repeated.

@@ -13,8 +13,9 @@ import (
 func (s *survey) checkLogs() {
 	for _, c := range s.own {
 		if shipsLogs(c) {
-			s.refuseUntil(accept.LocalLogs, "Docker sends the logs of %s away with the driver %s, but Colloid would keep them on the hosts\n"+
-				"  To go on shipping them, run `colloid cluster policy add runnerd 'log_journal true'`, and forward the hosts' journals.",
+			s.refuseUntil(accept.LocalLogs, c.HostConfig.LogConfig.Type,
+				"Docker sends the logs of %s away with the driver %s, but Colloid would keep them on the hosts\n"+
+					"  To go on shipping them, run `colloid cluster policy add runnerd 'log_journal true'`, and forward the hosts' journals.",
 				c.Name, c.HostConfig.LogConfig.Type)
 		}
 	}

@@ -19,7 +19,7 @@ func TestAMoveRefusesToEndTheShippingOfLogs(t *testing.T) {
 		`"Type": "loki:latest"`: true,
 	} {
 		s := surveyOf(t, "services: {db: {image: db}}", `{"Name": "shop-db-1", $OWN(db), "HostConfig": {"LogConfig": {`+config+`}}}`, "")
-		if got := slices.ContainsFunc(s.refusals, func(r accept.Refusal) bool { return r.Name == accept.LocalLogs }); got != want {
+		if got := slices.ContainsFunc(s.refusals, func(r accept.Refusal) bool { return r.Kind == accept.LocalLogs }); got != want {
 			t.Errorf("%s: refused %t", config, got)
 		}
 	}

@@ -27,7 +27,7 @@ func (s *survey) checkWritableFiles() {
 			continue
 		}
 
-		s.refuseUntil(accept.ReadOnlyFile, "%s may write to the single file %s, which would become read-only\n"+
+		s.refuseUntil(accept.ReadOnlyFile, resolve(f.Source), "%s may write to the single file %s, which would become read-only\n"+
 			"  If the service only reads the file, add :ro to its mount. Otherwise, move the file into a directory, and mount that directory.",
 			f.Service, f.Name)
 	}

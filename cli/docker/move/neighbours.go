@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/accept"
 	"colloid.net/cli/client"
 	"colloid.net/cli/docker/engine"
+	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 )
 
@@ -44,7 +45,7 @@ func isActive(c engine.Container) bool {
 // detailsOf returns the lines of an error, indented below another message.
 func detailsOf(err error) string {
 	var text strings.Builder
-	for line := range strings.Lines(strings.TrimSuffix(err.Error(), "\nnothing was written")) {
+	for line := range strings.Lines(exit.Reasons(err).Error()) {
 		text.WriteString("\n    " + strings.TrimSpace(line))
 	}
 	return text.String()
@@ -55,15 +56,18 @@ func (set *Set) refuseNeighbours() (refusals []accept.Refusal) {
 	for _, n := range set.neighbours {
 		disconnect := ""
 		if n.disconnect != nil {
-			disconnect = "\n  If the container does not need that network, run `" + set.docker.Advice(n.disconnect...) + "`."
+			disconnect = "If the container does not need that network, run `" + set.docker.Advice(n.disconnect...) + "`.\n"
 		}
 
 		if at := slices.IndexFunc(n.containers, func(c engine.Container) bool { return c.HostConfig.AutoRemove }); at >= 0 {
-			refusals = append(refusals, accept.Refusal{Message: n.tie + ", but a stop would delete the container " + n.containers[at].Name +
-				"\n  Wait for that container, or stop it." + disconnect})
+			refusals = append(refusals, accept.Refusal{Cause: n.tie + ", but a stop would delete the container " + n.containers[at].Name,
+				Remedy: disconnect + "Wait for that container, or stop it."})
 		} else if n.obstacle != nil {
-			refusals = append(refusals, accept.Refusal{Name: accept.StopOf(n.name), Message: n.tie + ", but " + n.name + " cannot move:" +
-				detailsOf(n.obstacle) + disconnect + "\n  Otherwise the move must stop " + n.name + ", which then stays stopped."})
+			refusals = append(refusals, accept.Refusal{
+				Kind: accept.Stop, Object: n.name,
+				Cause:  n.tie + ", but " + n.name + " cannot move:" + detailsOf(n.obstacle),
+				Remedy: disconnect + "Otherwise the move must stop " + n.name + ", which then stays stopped.",
+			})
 		}
 	}
 	return refusals
@@ -76,8 +80,8 @@ func (m *Move) checkUnrouted(context.Context, *client.Session, *proposal) (refus
 	}
 
 	for _, service := range m.Project.Unrouted {
-		refusals = append(refusals, accept.Refusal{Message: service + " would have no URL, because the proxy that reads its settings stays under Docker\n" +
-			"  Add the lines that the warning about that service prints. If the service needs no URL, remove those settings from the file."})
+		refusals = append(refusals, accept.Refusal{Cause: service + " would have no URL, because the proxy that reads its settings stays under Docker",
+			Remedy: "Add the lines that the warning about that service prints. If the service needs no URL, remove those settings from the file."})
 	}
 	return refusals, nil
 }
@@ -124,8 +128,8 @@ func (set *Set) checkSharing() (refusals []accept.Refusal) {
 	for i, m := range set.members {
 		for _, other := range set.members[:i] {
 			if shared := sharedSource(m.survey, other.survey); shared != "" {
-				refusals = append(refusals, accept.Refusal{Message: fmt.Sprintf("%s and %s both use %s\n"+
-					"  Make the services that use it a part of one project.", other.Project.Spelling, m.Project.Spelling, shared)})
+				refusals = append(refusals, accept.Refusal{Cause: fmt.Sprintf("%s and %s both use %s", other.Project.Spelling, m.Project.Spelling, shared),
+					Remedy: "Make the services that use it a part of one project."})
 			}
 		}
 	}

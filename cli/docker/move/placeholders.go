@@ -31,7 +31,7 @@ func (m *Move) replaceContainers(ctx context.Context) (err error) {
 
 	m.survey.checkDirectory()
 	if len(m.survey.refusals) > 0 {
-		return errors.New(m.survey.refusals[0].Message)
+		return errors.New(m.survey.refusals[0].Message())
 	}
 
 	// A container that has run since the stop has split the data, which only the operator can judge.

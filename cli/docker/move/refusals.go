@@ -10,12 +10,11 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
 	"colloid.net/cli/plan"
 )
 
-// AcceptNames are the refusals of a move that an operator may lift.
-var AcceptNames = []accept.Name{
+// Kinds are the refusals of a move that an operator may lift.
+var Kinds = []accept.Kind{
 	accept.DockerUser,
 	accept.Firewall,
 	accept.NoUpdates,
@@ -106,7 +105,7 @@ func (set *Set) runChecks(ctx context.Context, s *client.Session, goal plan.Goal
 func (set *Set) gathered(more map[*Move][]accept.Refusal) []accept.Refusal {
 	own := func(m *Move) []accept.Refusal { return slices.Concat(m.survey.refusals, more[m]) }
 	refusals := merge(set, own, func(r accept.Refusal, prefix string) accept.Refusal {
-		r.Message = prefix + r.Message
+		r.Cause = prefix + r.Cause
 		return r
 	})
 	return slices.Concat(refusals, set.checkSharing(), set.refuseNeighbours())
@@ -159,39 +158,23 @@ func (set *Set) WithRefusals(err error) error {
 
 // refusalWith lists an error among those refusals that no flag has lifted. The error may well be their consequence.
 func (set *Set) refusalWith(refusals []accept.Refusal, err error) error {
-	refusals = set.first().standing(refusals)
+	refusals = set.app.Standing(refusals)
 	if len(refusals) == 0 || errors.Is(err, context.Canceled) {
 		return err
 	}
 
-	message := strings.TrimSuffix(err.Error(), "\nnothing was written")
-	return set.refusal(append(refusals, accept.Refusal{Message: message}))
-}
-
-// standing returns the refusals that the operator has not lifted. It asks no question.
-func (m *Move) standing(refusals []accept.Refusal) []accept.Refusal {
-	return slices.DeleteFunc(slices.Clone(refusals), func(r accept.Refusal) bool { return m.app.Accepted.Has(r.Name) })
+	return set.refusal(append(refusals, accept.Refusal{Cause: exit.Reasons(err).Error()}))
 }
 
 // refusal returns the error for some refusals, or nil if there are none.
 func (set *Set) refusal(refusals []accept.Refusal) error {
-	if len(refusals) == 0 {
-		return nil
-	}
-
-	var messages []string
-	for _, r := range refusals {
-		messages = with(messages, output.Message(r.String()))
-	}
-
-	last := "cannot move " + set.String() + " from Docker, so nothing was changed" + set.choose("", "\n"+
-		"  These projects share networks, so they move only together. To stop one of them for good instead, add --accept "+string(accept.Stop)+".")
-	return &exit.Error{Code: exit.Usage, Lines: append(output.Group(messages...), last)}
+	outcome := "cannot move " + set.String() + " from Docker, so nothing was changed"
+	return client.RefusalError(exit.Usage, refusals, outcome+set.choose("", "\n  These projects share networks, so they move only together."))
 }
 
 // lateRefusal returns an error if a survey after the plan has found a reason not to go on.
 func (m *Move) lateRefusal() error {
-	if refusals := m.standing(m.survey.refusals); len(refusals) > 0 {
+	if refusals := m.app.Standing(m.survey.refusals); len(refusals) > 0 {
 		return exit.Errorf(exit.Failed, "%s", refusals[0])
 	}
 	return nil
@@ -200,7 +183,7 @@ func (m *Move) lateRefusal() error {
 // refusalsOf returns refusals that nothing lifts.
 func refusalsOf(messages ...string) (refusals []accept.Refusal) {
 	for _, message := range messages {
-		refusals = append(refusals, accept.Refusal{Message: message})
+		refusals = append(refusals, accept.Because(errors.New(message)))
 	}
 	return refusals
 }

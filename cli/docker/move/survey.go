@@ -51,11 +51,11 @@ type survey struct {
 	isElsewhere bool // the containers belong to another directory
 }
 
-func (s *survey) refuse(format string, arguments ...any) { s.refuseUntil("", format, arguments...) }
+func (s *survey) refuse(format string, arguments ...any) { s.refuseUntil("", "", format, arguments...) }
 
-// refuseUntil adds a refusal that --accept lifts. The name must be in AcceptNames.
-func (s *survey) refuseUntil(name accept.Name, format string, arguments ...any) {
-	s.refusals = with(s.refusals, accept.Refusal{Message: fmt.Sprintf(format, arguments...), Name: name})
+// refuseUntil adds a refusal that --accept lifts. The kind must be in Kinds.
+func (s *survey) refuseUntil(kind accept.Kind, object, format string, arguments ...any) {
+	s.refusals = with(s.refusals, accept.Because(fmt.Errorf(format, arguments...)).Until(kind, object))
 }
 
 func (s *survey) warn(format string, arguments ...any) {

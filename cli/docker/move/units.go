@@ -3,6 +3,7 @@ package move
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -15,7 +16,6 @@ import (
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/docker/units"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 )
 
@@ -49,7 +49,7 @@ func (m *Move) checkUnits(ctx context.Context, _ *client.Session, p *proposal) (
 
 		for _, c := range u.Calls {
 			if obstacle := cmp.Or(bypassObstacle(u, c, links), m.commandObstacle(ctx, u, c)); obstacle != "" {
-				refusals = with(refusals, accept.Refusal{Message: obstacle})
+				refusals = with(refusals, accept.Because(errors.New(obstacle)))
 			}
 		}
 	}
@@ -162,7 +162,6 @@ func (m *Move) commandObstacle(ctx context.Context, u units.Unit, c units.Call) 
 		return ""
 	}
 
-	cause, _, _ := strings.Cut(err.Error(), output.Detail)
 	return fmt.Sprintf("the unit %s runs `%s`, which would fail after the move: %s\n  Change or remove that %s line.%s",
-		nameOf(u), cmdline.Format("%s", c.Words), cause, c.Setting, thenReload(u))
+		nameOf(u), cmdline.Format("%s", c.Words), exit.CauseOf(err), c.Setting, thenReload(u))
 }

@@ -182,7 +182,7 @@ func TestOtherMembersGetNoVariablesAndNoForce(t *testing.T) {
 	d := newDockerServer(t)
 	t.Setenv("MODE", "live")
 	d.project("blog", "environment: {MODE: $MODE}, profiles: [extra]", func(c object) { c["Config"].(object)["Env"] = []string{"MODE=live"} }, "back")
-	d.in("shop", "up", wholeServer, "--force").ExpectError(t, exit.Usage, "blog: web would get other settings", "blog/.env", "--accept stop-NAME")
+	d.in("shop", "up", wholeServer, "--force").ExpectError(t, exit.Usage, "blog: web would get other settings", "blog/.env")
 
 	d.write("blog/.env", "MODE=live\n")
 	d.in("shop", "up", wholeServer).ExpectError(t, exit.OK, "blog has moved")
@@ -207,7 +207,7 @@ func TestNeighbourThatCannotMoveStopsWithTheSet(t *testing.T) {
 	}
 
 	const move, stop = "--from-docker=shop,blog", "--accept=stop-proxy"
-	d.in("shop", "up", move, "--force", "--yes").ExpectError(t, exit.Usage, "proxy cannot move", "network disconnect front proxy-web-1", "--accept stop-proxy")
+	d.in("shop", "up", move, "--force", "--yes").ExpectError(t, exit.Usage, "proxy cannot move", "network disconnect front proxy-web-1", "--accept stop=proxy")
 
 	d.project("blog", "labels: [traefik.enable=true]", nil, "back")
 	d.in("shop", "up", move, stop).ExpectError(t, exit.Usage, "blog: web would have no URL")

@@ -1,0 +1,141 @@
+package accept
+
+// Kind identifies the refusals that have one reason. Each kind has a row in Rules.
+type Kind string
+
+// The refusals about who can reach a service.
+const (
+	BehindEdge Kind = "behind-edge"
+	DockerUser Kind = "docker-user"
+	Firewall   Kind = "firewall"
+	OpenPorts  Kind = "open-ports"
+)
+
+// The refusals about Docker.
+const (
+	LocalLogs Kind = "local-logs"
+	NoUpdates Kind = "no-updates"
+	Stop      Kind = "stop"
+)
+
+// The refusals about data.
+const (
+	DropVolume Kind = "drop-volume"
+	LoseData   Kind = "lose-data"
+	NewVolume  Kind = "new-volume"
+	NoSnapshot Kind = "no-snapshot"
+	OldFiles   Kind = "old-files"
+)
+
+// The refusals about files on a host.
+const (
+	DiscardEdits   Kind = "discard-edits"
+	Exported       Kind = "exported"
+	NoBackup       Kind = "no-backup"
+	ReadOnlyFile   Kind = "read-only-file"
+	StaleDirectory Kind = "stale-directory"
+)
+
+// Path is the object of the kinds that are about a local path. A refusal has the absolute path without symbolic links, and
+// --accept takes any path that leads there.
+const Path = "PATH"
+
+// Rule describes a kind. docs/reference/refusals.md is generated from these.
+type Rule struct {
+	// Object is the placeholder for the kind's objects, or "" if it has none.
+	Object string
+	// NeedsObject is set if the kind alone lifts nothing, because a flag that stays in a script would also give up later objects.
+	NeedsObject bool
+	// Refuses says what the command would otherwise do.
+	Refuses string
+	// Accepts says what happens once the refusal is lifted.
+	Accepts string
+}
+
+// Rule returns the description of a kind, which is empty for an unknown one.
+func (k Kind) Rule() Rule { return Rules[k] }
+
+// Rules describes all kinds.
+var Rules = map[Kind]Rule{
+	BehindEdge: {
+		Refuses: "A new route needs ports 80 and 443, which your own proxy has",
+		Accepts: "The proxy goes behind the edge, and no longer sees its clients' addresses",
+	},
+	DiscardEdits: {
+		Object:  "SERVICE",
+		Refuses: "A deploy from another machine would replace files that were changed on a host",
+		Accepts: "The service gets this machine's files",
+	},
+	DockerUser: {
+		Refuses: "Rules in the chain `DOCKER-USER` guard Docker's containers, and would not guard Colloid's",
+		Accepts: "Only the host's input rules limit the clients",
+	},
+	DropVolume: {
+		Object: "VOLUME", NeedsObject: true,
+		Refuses: "Another mount would hide the data in an image's `VOLUME`",
+		Accepts: "The service starts without that data",
+	},
+	Exported: {
+		Object:  "VOLUME",
+		Refuses: "`moved rm` would give a project back to Docker, whose files may be older than the volume's",
+		Accepts: "Docker runs the project on the files that it has",
+	},
+	Firewall: {
+		Object:  "PORT",
+		Refuses: "The host's firewall would admit other clients to a port than under Docker",
+		Accepts: "Your own input rules decide. Colloid writes none",
+	},
+	LocalLogs: {
+		Object:  "DRIVER",
+		Refuses: "Docker sends a container's logs to another machine",
+		Accepts: "The logs stay on the hosts",
+	},
+	LoseData: {
+		Object: "HOST", NeedsObject: true,
+		Refuses: "`cells forget` would give up a host that may have the only current data of a volume",
+		Accepts: "The cluster forgets the host, and that data",
+	},
+	NewVolume: {
+		Object:  "VOLUME",
+		Refuses: "An `external` volume does not exist",
+		Accepts: "Colloid creates the volume empty",
+	},
+	NoBackup: {
+		Refuses: "A directory would become live, which your own backup may skip, and no backup destination answers",
+		Accepts: "The data has only the backups that you make yourself",
+	},
+	NoSnapshot: {
+		Refuses: "The snapshot before a release or a job has failed",
+		Accepts: "Nothing can undo what the release or the job does to the data",
+	},
+	NoUpdates: {
+		Object:  "IMAGE",
+		Refuses: "A registry refuses Colloid an image that Docker has pulled",
+		Accepts: "The service keeps Docker's image. A pull then succeeds, and raises the alarm `image-no-updates`",
+	},
+	OldFiles: {
+		Object:  "SERVICE",
+		Refuses: "After `down`, an anonymous volume would hide the files of a new image",
+		Accepts: "The volume keeps the old image's files",
+	},
+	OpenPorts: {
+		Object:  "PORT",
+		Refuses: "A new host or a restore would publish a port without its firewall, or a rollback would open a route, which then takes the place of `PORT`",
+		Accepts: "The port or the route is open to all",
+	},
+	ReadOnlyFile: {
+		Object:  Path,
+		Refuses: "A move would make a mount read-only that the service may write to",
+		Accepts: "The service gets a read-only copy",
+	},
+	StaleDirectory: {
+		Object:  Path,
+		Refuses: "A directory fills a volume, and cannot be live",
+		Accepts: "The directory keeps the files of that day",
+	},
+	Stop: {
+		Object: "NAME", NeedsObject: true,
+		Refuses: "A container or a project shares a network with a project that moves, and cannot move itself. `stop-NAME` means the same",
+		Accepts: "The move stops that neighbour for good",
+	},
+}
