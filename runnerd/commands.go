@@ -44,6 +44,8 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 	case *runnerpb.Command_ImageUses:
 		s.cleaner.Answered(body.ImageUses)
 		return nil
+	case *runnerpb.Command_CheckPorts:
+		return s.checkPorts(from, body.CheckPorts)
 	case *runnerpb.Command_NoBlob:
 		s.blobs.refused(from, body.NoBlob)
 		return nil

@@ -116,6 +116,9 @@ type instance struct {
 	hasRootPath bool   // see noteRootPaths
 
 	imageStartTime time.Duration // see oci.ImageStartTime
+	imagePorts     []uint32      // see oci.ExposedPorts
+
+	cancelPortCheck context.CancelFunc // nil before the first one
 }
 
 func (i *instance) path(name string) string { return filepath.Join(i.directory, name) }
@@ -278,6 +281,7 @@ func (i *instance) message() *runnerpb.Instance {
 		Fetching:           i.phase == phaseLaunching && i.hasWaited,
 		ImageStartSeconds:  uint32(i.imageStartTime / time.Second),
 		StartedUnixSeconds: i.startedUnix,
+		ImagePorts:         i.imagePorts,
 		OomKills:           i.oomKills + i.hits.OOMKills,
 	}
 	if i.phase == phaseRunning && i.limitHit.text != "" { // the likely cause of a failing health check comes first

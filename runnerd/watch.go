@@ -40,6 +40,7 @@ func (s *Supervisor) running(i *instance) {
 	}
 	if ipv4, ipv6, ok := oci.Addresses(i.directory); ok {
 		i.ownAddress, i.ownAddressIPv6 = ipv4, ipv6
+		i.imagePorts = oci.ExposedPorts(i.directory)
 	}
 
 	s.write(i)

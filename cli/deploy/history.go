@@ -164,6 +164,10 @@ func outcomeOf(status *api.Status, release *api.Release) api.ReleaseOutcome {
 		case hasPassed && isUnanswered(status, w):
 			// Its instances are ready but serve no visitor, so a rollback must not choose it.
 			return api.ReleaseFailed
+		case hasPassed && w.PortCheck != nil && w.PortCheck.State == api.PortsFailed:
+			return api.ReleaseFailed
+		case hasPassed && w.PortCheck != nil && w.PortCheck.State != api.PortsPassed:
+			outcome = api.ReleaseUnproven
 		case hasPassed:
 		case rolloutExit(w, afterSettling) == exit.NeedsOperator || w.State == api.WorkloadCrashLoop:
 			return api.ReleaseFailed

@@ -26,6 +26,8 @@ import (
 
 // begin stores how the current releases have fared and snapshots their data, both of which the writes will hide.
 func (d *Deployment) begin(ctx context.Context, c *Change) (err error) {
+	fetchImages(ctx, c)
+
 	s := c.session
 	d.Steps = c.Steps
 	d.removed = c.goal.Delete

@@ -77,7 +77,7 @@ func (w *waiter) checkAnswers(ctx context.Context, status *api.Status) (pending 
 		}
 	}
 
-	return nil, nil
+	return w.checkPorts(ctx, status)
 }
 
 func (w *waiter) tell(line string) {
@@ -114,7 +114,7 @@ func isPublishedNowhere(status *api.Status, alarm api.Alarm) bool {
 func (w *waiter) deadlineOf(project string) (deadline time.Duration, isConcerned bool) {
 	for key, spec := range w.release {
 		if spec.ProjectName(key) == project {
-			deadline = max(deadline, time.Duration(spec.Update.DeadlineSeconds)*time.Second)
+			deadline = max(deadline, spec.UpdateDeadline())
 			isConcerned = true
 		}
 	}

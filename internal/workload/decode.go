@@ -177,6 +177,8 @@ func (s *Spec) decodeExtension(kind byte, r *reader) {
 		s.Edition = r.byte()
 	case tlvEdit:
 		s.decodeEdit(r)
+	case tlvMarks:
+		s.Marks.decode(r)
 	case tlvCPU:
 		s.CPUMillicores = r.uint32()
 	case tlvCommand:

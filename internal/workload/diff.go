@@ -47,7 +47,7 @@ func Diff(old, new *Spec) []string {
 	if bothExist && old.Recreation != new.Recreation {
 		changes = append(changes, "new containers")
 	}
-	if len(changes) == 0 && bothExist && old.Digest() != new.Digest() {
+	if len(changes) == 0 && bothExist && old.Digest() != new.withMarks(old.Marks).Digest() {
 		changes = append(changes, "order of ports, vips, volumes or constraints")
 	}
 

@@ -19,6 +19,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.dropEdit()
 	instance.Replicas = 0
 	instance.Stop = Stop{}
+	instance.Marks = Marks{}
 	instance.HasImplicitVolumes = false
 	instance.clearReplication()
 	instance.Priority = 0

@@ -63,7 +63,9 @@ func appendSpec(dst []byte, s *Spec) []byte {
 	w.informative(s)
 	w.putUnknown(s, 0, tlvEdit)
 	s.encodeEdit(&w)
-	w.putUnknown(s, tlvEdit, math.MaxUint8)
+	w.putUnknown(s, tlvEdit, tlvMarks)
+	s.Marks.encode(&w)
+	w.putUnknown(s, tlvMarks, math.MaxUint8)
 	w.critical(s)
 	return w.dst
 }

@@ -229,6 +229,9 @@ func (u Update) words() []string {
 	if u.StopFirst {
 		words = append(words, "stop_first=true")
 	}
+	if u.SkipsPorts {
+		words = append(words, "check_ports=false")
+	}
 
 	if u.DeadlineSeconds != 0 {
 		words = append(words, "deadline="+strconv.Itoa(int(u.DeadlineSeconds))+"s")

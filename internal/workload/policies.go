@@ -51,7 +51,7 @@ func readDiscardOutput(r *blockReader, s *syntax.Statement) {
 	r.spec.DiscardsOutput = r.boolean(s.Arguments[0])
 }
 
-const updateUsage = "[max_unavailable=NUMBER] [min_ready=10s] [rollback=true|false] [deadline=2m] [stop_first=true|false]"
+const updateUsage = "[max_unavailable=NUMBER] [min_ready=10s] [rollback=true|false] [deadline=2m] [stop_first=true|false] [check_ports=false]"
 
 func readUpdate(r *blockReader, s *syntax.Statement) {
 	update := &r.spec.Update
@@ -63,6 +63,8 @@ func readUpdate(r *blockReader, s *syntax.Statement) {
 			update.MinReadySeconds = uint16(r.seconds(value, 1, math.MaxUint16))
 		case "stop_first":
 			update.StopFirst = r.boolean(value)
+		case "check_ports":
+			update.SkipsPorts = !r.boolean(value)
 		case "rollback":
 			update.AutoRollback = r.boolean(value)
 		case "deadline":

@@ -149,6 +149,7 @@ var recordCodecs = []recordCodec{
 	textRecord(0xf9, func(s *Spec) *string { return &s.FilesOf }),
 	textRecord(0xfa, func(s *Spec) *string { return &s.ProjectSpelling }),
 	flagRecord(0xfb, func(s *Spec) *bool { return &s.Down }),
+	flagRecord(0xfe, func(s *Spec) *bool { return &s.Update.SkipsPorts }),
 }
 
 func codecOf(kind byte) *recordCodec {

@@ -26,7 +26,7 @@ func ReadableBy(format int, encoded []byte) bool {
 	new(Spec).decodeFixed(&r)
 	for len(r.rest) > 0 && !r.short {
 		kind, _ := r.byte(), r.text()
-		mustKnow := kind&tlvCritical != 0 || kind == tlvEdit // a host that skips an edit disagrees about the instances
+		mustKnow := kind&tlvCritical != 0 || kind == tlvEdit || kind == tlvMarks // a host that skips those disagrees about the instances
 		if mustKnow && !slices.Contains(known, kind) {
 			return false
 		}

@@ -19,19 +19,20 @@ func RolledBack(old, current *Spec) *Spec {
 
 // SameDefinition reports whether two specs differ at most in their state, their edits, their number of replicas, and what the
 // order of an update has left in their dependencies.
-func SameDefinition(a, b *Spec) bool {
-	digest := func(bare Spec) uint64 {
-		bare.State = State{}
-		bare.dropEdit()
-		bare.ScaleTo(0)
-		bare.DependsOn = slices.Clone(bare.DependsOn)
-		for i := range bare.DependsOn {
-			bare.DependsOn[i].Outdated = 0
-		}
-		return bare.Digest()
-	}
+func SameDefinition(a, b *Spec) bool { return a.DefinitionDigest() == b.DefinitionDigest() }
 
-	return digest(*a) == digest(*b)
+// DefinitionDigest is equal for the specs that SameDefinition matches.
+func (s *Spec) DefinitionDigest() uint64 {
+	bare := *s
+	bare.State = State{}
+	bare.dropEdit()
+	bare.ScaleTo(0)
+
+	bare.DependsOn = slices.Clone(bare.DependsOn)
+	for i := range bare.DependsOn {
+		bare.DependsOn[i].Outdated = 0
+	}
+	return bare.Digest()
 }
 
 // SameRevision reports whether a rollback from one spec to the other would change nothing. A nil spec matches none, and a spec

@@ -137,6 +137,8 @@ type Update struct {
 	AutoRollback    bool
 	// StopFirst makes an instance exit before its successor starts, even if both could run.
 	StopFirst bool
+	// SkipsPorts lets a release be good whatever the workload's ports answer.
+	SkipsPorts bool
 	// DeadlineSeconds is how long a replica of a new specification may take to become ready; 0 = default 120.
 	DeadlineSeconds uint16
 }

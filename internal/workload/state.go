@@ -20,6 +20,7 @@ type State struct {
 	Stop
 	// MovedImage lasts for as long as the definition names the same image.
 	MovedImage MovedImage
+	Marks      Marks
 
 	// RestoreID identifies the last restore of the project, or is 0. A later one has a higher ID, and ends all revisions with
 	// a lower one for good.

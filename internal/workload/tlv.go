@@ -23,6 +23,7 @@ const (
 	tlvMovedImage        = 17 // two SHA-256: in the cluster, and in the registry
 	tlvEdition           = 18 // u8
 	tlvEdit              = 20 // the SHA-256 of the release's environment, and Edit.Base 8
+	tlvMarks             = 25 // source 1, deadline seconds 2, each failed image: SHA-256, settings 8, in rehearsal 1
 
 	tlvCritical = 0x80
 
@@ -39,7 +40,7 @@ const (
 // tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	between := func(first, last byte) bool { return first <= kind && kind <= last }
-	return between(tlvReplicationFactor, tlvEdition) || kind == tlvEdit || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
+	return between(tlvReplicationFactor, tlvEdition) || kind == tlvEdit || kind == tlvMarks || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
 }
 
 // tlvRepeats reports whether a known type may occur more than once.

@@ -107,8 +107,8 @@ var (
 		"Read the project's logs. If a release has caused the errors, roll the project back.")
 
 	AlarmRouteFailing = defineAlarm("route-failing",
-		"A site has returned server errors, or no response, for a minute.",
-		"Read the project's logs, or roll the project back. If that page is meant to fail, choose another page with `probe=`.")
+		"A site has returned server errors, or no response, for a minute. Or a service's port has answered worse ever since a release.",
+		"Read the project's logs, or roll the project back. If that page is meant to fail, set `probe=` for a route, or `check_ports=false` for a port.")
 
 	AlarmRouteMixedTLS = defineAlarm("route-mixed-tls",
 		"The routes of one domain name have different `tls=` modes.",

@@ -22,6 +22,10 @@ var (
 		"An image that you have pushed is stored on too few running hosts.",
 		"Free some disk space on the other hosts. If no running host has the image, push the image again.")
 
+	AlarmImageKeptOut = defineAlarm("image-kept-out",
+		"`colloid up` has kept a service's image, because the newer image was rolled back or has failed a rehearsal.",
+		"Wait for a fixed image, or pin the running image in the file. To take the image anyway, add `--accept failed-image=SERVICE`.")
+
 	AlarmImageNoUpdates = defineAlarm("image-no-updates",
 		"A pull has kept a service's image, because it could not ask that image's registry.",
 		"Log in with `colloid images login`, or fix the cause that `colloid pull` prints. The next pull that works clears the alarm.")

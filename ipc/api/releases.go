@@ -19,6 +19,9 @@ const (
 // ReleasesRetained is how many of a project's newest releases are kept, with their snapshots. The last good one is kept besides.
 const ReleasesRetained = 8
 
+// RefusedImage begins Release.Refused if `up` has only kept out failed images. The names of the workloads follow.
+const RefusedImage = "failed-image"
+
 // RestoreHeartbeat is how often a command that restores a project sends CodeAttendRestore.
 const RestoreHeartbeat = 10 * time.Second
 

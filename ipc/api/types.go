@@ -192,6 +192,8 @@ type WorkloadStatus struct {
 	FromDocker bool `json:"from_docker,omitempty"`
 	// RouteProblem explains why visitors cannot reach a workload that is otherwise ok. It affects no decision.
 	RouteProblem string `json:"route_problem,omitempty"`
+	// PortCheck is set if any of its ports has answered an HTTP request after a release.
+	PortCheck *PortCheck `json:"port_check,omitempty"`
 	// HeldRequests is the number of its requests that wait for an instance, on all edges.
 	HeldRequests int `json:"held_requests,omitempty"`
 	// ClosesPorts is set if it has been stopped, and the answering host has yet to free its published ports.

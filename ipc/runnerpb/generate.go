@@ -3,3 +3,6 @@
 package runnerpb
 
 //go:generate protoc -I. --go_out=. --go_opt=paths=source_relative runner.proto
+
+// CheckedPortsMax bounds the ports of a CheckPorts.
+const CheckedPortsMax = 16

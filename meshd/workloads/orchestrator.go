@@ -7,7 +7,7 @@
 //   - The mirror of the store: views, records, revisions, lineage, conflict, signatures, validate, projects and cells.
 //     Each change enters its workload in the queue.
 //   - This cell's instances: runner, local, supervision, environment, stops and denial.
-//   - Updates and their failures: rollout, failures, crashes and gaps.
+//   - Updates and their failures: rollout, failures, crashes, gaps and ports.
 //   - Files that change in running containers: edits and edit_sender.
 //   - Jobs and dependencies: jobs and schedule.
 //   - Moves between hosts: affinity, evacuation, handover, rebalance, rebalance_projects and returns.
@@ -82,6 +82,7 @@ type Orchestrator struct {
 	ownership  ownership
 	specs      specs
 	edits      edits
+	portChecks portChecks
 }
 
 // New returns an orchestrator. Pass its Registration to the cell.
@@ -145,18 +146,21 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	}
 
 	o.edits = edits{localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, rollouts: &o.rollouts}
+	o.portChecks = portChecks{
+		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, rollouts: &o.rollouts, supervisor: &o.supervisor,
+	}
 
 	// These two combine the others, for a decision and for status.
 	o.reconciler = reconciler{
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets, specs: &o.specs,
 		archive: &o.archive, denials: &o.denials, ownership: &o.ownership, supervisor: &o.supervisor, jobs: &o.jobs,
 		rollouts: &o.rollouts, failures: &o.failures, prefetches: &o.prefetches, rebalancer: &o.rebalancer,
-		tenancy: &o.tenancy, history: &o.history, gaps: &o.gaps, trace: config.Trace,
+		tenancy: &o.tenancy, history: &o.history, gaps: &o.gaps, portChecks: &o.portChecks, trace: config.Trace,
 	}
 	o.reporter = reporter{
 		localCell: local, runner: &o.runner, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets,
 		archive: &o.archive, denials: &o.denials, ownership: &o.ownership, jobs: &o.jobs, rollouts: &o.rollouts,
-		failures: &o.failures, tenancy: &o.tenancy, rank: o.reconciler.rank,
+		failures: &o.failures, tenancy: &o.tenancy, portChecks: &o.portChecks, rank: o.reconciler.rank,
 	}
 
 	bodies.Arrived = o.reconciler.bodyArrived

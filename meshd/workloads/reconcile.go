@@ -49,6 +49,7 @@ type reconciler struct {
 	rebalancer *rebalancer
 	tenancy    *tenancy
 	history    *history
+	portChecks *portChecks
 	trace      func(key string, before schema.EndpointState, step decide.Step)
 }
 
@@ -81,6 +82,7 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 			stable = false
 		}
 		rc.failures.watchFailures(view)
+		rc.portChecks.check(view)
 		if view.plan.Declines {
 			rc.denials.deny(view, view.digest, "it could not take this run")
 		}

@@ -195,4 +195,5 @@ func (h *history) withdrawAll(name string) {
 	for _, field := range append(fields, schema.RolloutRevisions, schema.RolloutMarks) {
 		h.host.Publish(schema.RolloutKey(name, field), nil)
 	}
+	h.host.Publish(schema.PortsKey(name), nil)
 }

@@ -23,19 +23,20 @@ import (
 // reporter renders the orchestrator's state for status and explain.
 type reporter struct {
 	*localCell
-	runner    *runnerState
-	views     *views
-	cells     *cells
-	queue     *queue
-	secrets   *secrets
-	archive   *archive
-	denials   *denials
-	ownership *ownership
-	jobs      *jobs
-	rollouts  *rollouts
-	failures  *failures
-	tenancy   *tenancy
-	rank      func(*workloadView) []decide.Ranked
+	runner     *runnerState
+	views      *views
+	cells      *cells
+	queue      *queue
+	secrets    *secrets
+	archive    *archive
+	denials    *denials
+	ownership  *ownership
+	jobs       *jobs
+	rollouts   *rollouts
+	failures   *failures
+	tenancy    *tenancy
+	portChecks *portChecks
+	rank       func(*workloadView) []decide.Ranked
 }
 
 // Status implements controller.Controller.
@@ -101,6 +102,7 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 		failovers.alarm(view, status.Raise)
 		r.slowFailoverAlarm(view, status.Raise)
 		r.workloadAlarms(&status.Workloads[i], func(alarm api.Alarm) { status.Raise(alarm.Everywhere()) })
+		r.portChecks.describe(&status.Workloads[i], view, status.Raise)
 		r.leftFilesAlarms(view, status.Raise)
 		r.crashAlarm(view, status.Raise)
 		r.editAlarms(view, status.Raise)

@@ -21,7 +21,7 @@ var layers = [][]string{
 	{"internal/hostnet/dnat", "internal/hostnet", "internal/hostnet/firewalls"},
 	{"ipc/unixsock", "internal/testenv", "test/compat"},
 	{"internal/version", "internal/workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
-	{"internal/resident", "packaging"},
+	{"internal/resident", "internal/webcheck", "packaging"},
 	{"internal/workload", "internal/metrics", "ipc/ring", "ipc/operator", "internal/debugsock", "internal/policyfile/keyword"},
 	{"internal/helper", "internal/hostaccess", "internal/projects", "internal/trust"},
 	{"internal/trust/trustfile", "internal/trust/keytls", "internal/control/ledger"},

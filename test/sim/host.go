@@ -36,6 +36,8 @@ type host struct {
 	Broken bool
 	// Crashes does that for the workloads with these keys.
 	Crashes map[string]bool
+	// Statuses has, by key, what the ports of a workload answer. The default is 200.
+	Statuses map[string]int
 	// ClosedPort is one on which no program listens, so an instance that must listen on it does not become ready.
 	ClosedPort uint16
 	// CannotLaunch makes every start fail before there is a process, as on a host without room for the image.
@@ -191,6 +193,8 @@ func (h *host) Do(action runstate.Action) bool {
 			h.start(action)
 		case runstate.Prepare:
 			h.prepare(action)
+		case runstate.CheckPorts:
+			h.checkPorts(action)
 		case runstate.Withdraw:
 			h.withdraw(action)
 		default:

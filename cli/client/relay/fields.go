@@ -32,7 +32,9 @@ var shownFields = map[string]string{
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
 		"WasGood Stopped Release Restoring FromDocker VolumeGroup EveryCell RouteProblem HeldRequests ClosesPorts " +
-		"HasHealthCheck UnhealthyAfterSeconds",
+		"HasHealthCheck UnhealthyAfterSeconds PortCheck",
+	"api.PortCheck":  "State Answers Failure",
+	"api.PortAnswer": "Port Status",
 	"api.InstanceInfo": "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo " +
 		"Started Deadline Finishing Fetch",
 	"api.Fetch":          "Bytes Total Work",

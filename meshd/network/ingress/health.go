@@ -49,7 +49,7 @@ func (c *Controller) statusPage(status *api.Status, after string) {
 		w.HeldRequests = held[schema.WorkloadName(w.Key)]
 		w.ClosesPorts = w.ClosesPorts || (w.Replicas == 0 && c.holdsPortOf(w.Key))
 		if w.Replicas > 0 {
-			w.RouteProblem = problems[schema.WorkloadName(w.Key)]
+			w.RouteProblem = cmp.Or(problems[schema.WorkloadName(w.Key)], w.RouteProblem)
 		}
 	}
 }

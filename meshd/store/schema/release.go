@@ -17,6 +17,9 @@ const (
 // ReleaseKey returns the key of a release.
 func ReleaseKey(project, id string) string { return PrefixRelease + project + "." + id }
 
+// PortsKey returns the key with the answers of a workload's ports. Older versions merge it like a release, and otherwise ignore it.
+func PortsKey(workload string) string { return PrefixRelease + workload + ".ports" }
+
 // SplitRelease is the inverse of ReleaseKey.
 func SplitRelease(name string) (project, id string, ok bool) {
 	project, id, ok = cutDot(name, PrefixRelease)

@@ -6,6 +6,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/store/schema"
 )
 
 // refusalsMax bounds the names that follow a release's header.
@@ -36,8 +37,28 @@ func (c *Controller) raiseRefusals(status *api.Status) {
 			continue
 		}
 
+		if newest.refused[0] == api.RefusedImage {
+			raiseKeptOut(status, newest.refused[1:])
+			continue
+		}
+
 		text := project + ": `colloid up` has refused the new version (" + strings.Join(newest.refused, ", ") + "), and has started the previous release"
 		hint := "Repeat `colloid up` in the project's directory, and follow its advice. The next deploy that succeeds clears this alarm."
 		status.Raise(api.AlarmReleaseRefused.Warning(text, hint).ForWorkload(status.Workloads[at].Key))
+	}
+}
+
+// raiseKeptOut warns of each named workload that keeps its image in place of one that has failed.
+func raiseKeptOut(status *api.Status, names []string) {
+	for _, w := range status.Workloads {
+		name := schema.WorkloadName(w.Key)
+		if !slices.Contains(names, name) {
+			continue
+		}
+
+		text := name + " keeps its image, because the newer one was rolled back or has failed a rehearsal"
+		hint := "A fixed image is deployed as usual, and clears this alarm. To take the failed image anyway, add --accept " +
+			api.RefusedImage + "=" + strings.TrimPrefix(name, w.Project+"-") + " to `colloid up`."
+		status.Raise(api.AlarmImageKeptOut.Warning(text, hint).ForWorkload(w.Key).Everywhere())
 	}
 }

@@ -30,14 +30,14 @@ const (
 
 // Deadline returns how long a step of a rollout may take, such as finding a cell with room.
 func Deadline(spec *workload.Spec) time.Duration {
-	return cmp.Or(time.Duration(spec.Update.DeadlineSeconds)*time.Second, workload.UpdateDeadlineDefault)
+	return cmp.Or(spec.UpdateDeadline(), workload.UpdateDeadlineDefault)
 }
 
 // TimeToStart returns how long an instance may take to become ready. actual is the host's report about it.
 func TimeToStart(spec *workload.Spec, actual *runstate.Actual) time.Duration {
 	limit := Deadline(spec)
 	startPeriod := time.Duration(spec.Health.StartPeriodMillisecond) * time.Millisecond
-	if spec.Update.DeadlineSeconds != 0 {
+	if spec.UpdateDeadline() != 0 {
 		return limit + startPeriod
 	}
 

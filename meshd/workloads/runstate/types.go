@@ -71,6 +71,8 @@ type Actual struct {
 	AwaitsWithdrawal bool
 	// ImageStartTime is how long the image's health check, if that is in force, lets the instance take to start.
 	ImageStartTime time.Duration
+	// ImagePorts lists the TCP ports that its image exposes.
+	ImagePorts []uint16
 
 	// Edit is the workload.Spec.EditID of the files that the instance has, or will start with.
 	Edit uint64
@@ -94,6 +96,8 @@ const (
 	Prepare Kind = 4
 	// Withdraw cancels a Prepare. Neither gets a response.
 	Withdraw Kind = 5
+	// CheckPorts requests / from some ports of a container. runnerd answers with their statuses.
+	CheckPorts Kind = 6
 )
 
 // String returns the name used in logs.
@@ -107,6 +111,8 @@ func (k Kind) String() string {
 		return "prepare"
 	case Withdraw:
 		return "withdraw"
+	case CheckPorts:
+		return "check ports"
 	}
 
 	return "invalid"
@@ -124,6 +130,9 @@ type Action struct {
 	RoutePorts   []uint16 // for Start; see runnerpb.Start
 	ResetBackoff bool     // likewise
 	StartsSoon   bool     // for Prepare; likewise
+
+	Ports  []uint16 // for CheckPorts
+	Serial uint64   // likewise
 }
 
 // Timing and limits of the conversation with runnerd.

@@ -140,6 +140,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 
 	r := record.Record{}
 	saveHealth(r, j.Image.Healthcheck)
+	saveExposedPorts(r, j.Image.ExposedPorts)
 	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
 		return nil, err
 	}

@@ -162,6 +162,8 @@ func (c *Client) Event(event *runnerpb.Event) error {
 			return err
 		}
 		c.orchestrator.HelperPrepared(id, body.Prepared.Error)
+	case *runnerpb.Event_PortAnswers:
+		return c.takeAnswers(body.PortAnswers)
 	case *runnerpb.Event_Fetches:
 		fetches := fetchesOf(body.Fetches)
 		c.orchestrator.HelperFetches(fetches)
@@ -307,6 +309,9 @@ func actualOf(instance *runnerpb.Instance) (runstate.Actual, error) {
 	for _, port := range instance.Ports {
 		actual.Ports = append(actual.Ports, uint16(port))
 	}
+	for _, port := range instance.ImagePorts[:min(len(instance.ImagePorts), runnerpb.CheckedPortsMax)] {
+		actual.ImagePorts = append(actual.ImagePorts, uint16(port))
+	}
 
 	return actual, nil
 }
@@ -357,6 +362,8 @@ func (c *Client) Do(action runstate.Action) bool {
 		}
 
 		command.Body = &runnerpb.Command_Start{Start: start}
+	case runstate.CheckPorts:
+		command.Body = checkPortsOf(id, action)
 	case runstate.Withdraw:
 		command.Body = &runnerpb.Command_Stop{Stop: &runnerpb.Stop{Id: id, PreparedOnly: true}}
 	case runstate.Stop:
