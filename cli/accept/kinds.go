@@ -27,6 +27,9 @@ const (
 	OldFiles   Kind = "old-files"
 )
 
+// FailedImage is the refusal of an image that has been rolled back, or that has failed a rehearsal.
+const FailedImage Kind = "failed-image"
+
 // The refusals about files on a host.
 const (
 	DiscardEdits   Kind = "discard-edits"
@@ -79,6 +82,11 @@ var Rules = map[Kind]Rule{
 		Object:  "VOLUME",
 		Refuses: "`moved rm` would give a project back to Docker, whose files may be older than the volume's",
 		Accepts: "Docker runs the project on the files that it has",
+	},
+	FailedImage: {
+		Object: "SERVICE", NeedsObject: true,
+		Refuses: "A service would get an image that was rolled back, or that has failed a rehearsal",
+		Accepts: "The service gets that image, and Colloid forgets the failure",
 	},
 	Firewall: {
 		Object:  "PORT",

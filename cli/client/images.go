@@ -2,9 +2,11 @@ package client
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
@@ -32,3 +34,12 @@ func AskRunnerd(ctx context.Context, a *App, request operator.Request, file *os.
 
 // ImageDigest returns the digest of a workload's image, as registries write it.
 func ImageDigest(spec *workload.Spec) string { return fmt.Sprintf("sha256:%x", spec.ImageDigest) }
+
+// ParseDigest is the inverse of ImageDigest.
+func ParseDigest(text string) (digest [32]byte, isValid bool) {
+	raw, err := hex.DecodeString(strings.TrimPrefix(text, "sha256:"))
+	if err != nil || len(raw) != len(digest) {
+		return digest, false
+	}
+	return [32]byte(raw), true
+}

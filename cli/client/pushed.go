@@ -46,6 +46,23 @@ func (p *PushedImage) IsSame(inCluster, inRegistry string) bool {
 	return isPushedCopy || inCluster == inRegistry
 }
 
+// RegistryDigestsOf returns the digests under which the registry has a workload's image, if that was pushed or moved. p may be nil.
+func (p *PushedImage) RegistryDigestsOf(spec *workload.Spec) (digests [][32]byte) {
+	if spec.RunsMovedImage() && spec.MovedImage.IsPulled() {
+		digests = append(digests, spec.MovedImage.RegistryDigest)
+	}
+	if p == nil || p.Digest != ImageDigest(spec) {
+		return digests
+	}
+
+	for _, text := range slices.Concat(p.RegistryDigests, p.UnconfirmedDigests) {
+		if digest, isValid := ParseDigest(text); isValid {
+			digests = append(digests, digest)
+		}
+	}
+	return digests
+}
+
 // RecordOfMove returns the record that the account has which has moved a workload from Docker. It is nil unless the workload
 // still has that image.
 func RecordOfMove(spec *workload.Spec) *PushedImage {

@@ -92,16 +92,17 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 		return err
 	}
 
+	_ = c.WriteMarks() // the next deploy tries again
 	c.NoteKeptVolumes()
 	c.warnOfUnrepeatedJobs()
 	if err := d.Record(s); err != nil {
 		return err
 	}
 
-	// The services must get their data even if this step fails.
-	var late error
+	// The services must get their data even if these steps fail.
+	late := d.reportKeptOut(s, c)
 	if d.AfterRelease != nil {
-		late = d.AfterRelease(c)
+		late = cmp.Or(d.AfterRelease(c), late)
 	}
 
 	if err := filler.FillRemaining(ctx, s); err != nil {

@@ -321,7 +321,7 @@ func (w *waiter) check(ctx context.Context, status *api.Status, key string, earl
 	}
 	// While another workload of the command starts, this one may only be waiting for it.
 	if isUnhealthy(now) && !isAnyStarting(status, w.keys) {
-		blocker = obstacle{"it is unhealthy", Tolerance[stateUnhealthy]}
+		blocker = obstacle{"it is unhealthy", max(Tolerance[stateUnhealthy], w.rehearsedDeadline(key))}
 	}
 	if blocker.text != "" {
 		line += ", but " + blocker.text

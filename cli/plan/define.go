@@ -49,6 +49,7 @@ func (p *planner) define() {
 		st.awaitNoData()
 		p.chooseDirect(st)
 		p.settleEdition(st)
+		p.settleMarks(st)
 		p.compare(st)
 	}
 }
@@ -213,11 +214,13 @@ func (p *planner) compare(st *Step) {
 	case !stored.exists():
 		st.Result = Created
 		st.Changes = workload.Diff(nil, st.revision().Spec)
-	case stored.inConflict() || !bytes.Equal(stored.Entries[0].Value, encoded):
+	case !stored.inConflict() && bytes.Equal(stored.Entries[0].Value, encoded):
+		st.Result = p.retry(st)
+	case !stored.inConflict() && len(stored.Specs) == 1 && workload.DiffersOnlyInMarks(stored.Specs[0], st.Spec):
+		st.Result, st.HasNewMarks = p.retry(st), true
+	default:
 		st.Result = Updated
 		st.Changes = st.diff()
-	default:
-		st.Result = p.retry(st)
 	}
 
 	differs := func(old *workload.Spec) bool { return !workload.SameDefinition(old, st.Spec) }

@@ -30,6 +30,7 @@ const (
 	CodeUnsigned     Code = "unsigned"      // the change would sign a value that no operator has signed
 	CodeRestoring    Code = "restoring"     // a restore holds the workload
 	CodeStalled      Code = "stalled"       // new instances would run a version that has failed
+	CodeFailedImage  Code = "failed-image"  // an image has been rolled back, or has failed a rehearsal
 	CodeWouldWait    Code = "would-wait"    // new instances would wait for a dependency that needs an operator
 )
 

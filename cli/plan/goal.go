@@ -98,6 +98,13 @@ type Desired struct {
 	IsInspected bool // the image's configuration has been read, so Spec.ImageVolumes is complete
 	IsPushed    bool // no registry has the image
 
+	// RegistryDigests has the digests under which a registry has the same image, if the cluster's differs.
+	RegistryDigests [][32]byte
+	// These change the workload's marks, unless they are zero; see [workload.Marks].
+	ImageSource     workload.ImageSource
+	FailedImages    []workload.FailedImage
+	DeadlineSeconds uint16
+
 	Mounts       []string          // the paths at which the file mounts anything
 	Sources      map[string]Source // by the name of the volume
 	AwaitsImport bool              // the workload must not start on a new volume before an import

@@ -42,6 +42,8 @@ type Plan struct {
 	// Fills has the volumes that have a [Source].
 	Fills    []*Fill
 	Findings []Finding
+	// KeptOut names the workloads that keep their images, because those of the goal have failed before.
+	KeptOut []string
 	// IsProvisional says that a new volume is refused because of hosts that may only be starting.
 	IsProvisional bool
 }
@@ -54,6 +56,8 @@ type Step struct {
 	Changes []string // a readable diff from the stored definition
 	// Replaces is the key to delete first, or "". A service's kind is a part of its key, and changes with its first or last volume.
 	Replaces string
+	// HasNewMarks says that the spec differs from the stored one only in its marks. That does not count as a change.
+	HasNewMarks bool
 
 	previous    []revision // the values that the step replaces
 	isRedefined bool       // more changes than the number of replicas and the state
@@ -86,7 +90,7 @@ type planner struct {
 // Make returns the plan that takes a cluster to a goal. It changes neither of its arguments.
 func Make(view *View, goal Goal) *Plan {
 	p := &planner{view: view.ownPart(goal), goal: goal}
-	for _, stage := range []func(){p.define, p.edit, p.order, p.encode} {
+	for _, stage := range []func(){p.keepOutFailedImages, p.define, p.edit, p.order, p.encode} {
 		stage()
 		if len(p.At(LevelRefuse)) > 0 {
 			return &p.Plan

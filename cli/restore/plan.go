@@ -274,6 +274,7 @@ func addRevision(revisions map[string][]byte, key string, spec *workload.Spec) e
 // later data.
 func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restoration) (err error) {
 	back := &rollback{app: s.App, rollbackChoice: choice, withData: true, dataFlags: q.dataFlags, sealed: map[string][]string{}}
+	back.blamesImages = q.isRollback
 	goal := plan.Goal{Delete: back.orphans(), RestoresData: true, Force: q.AllowsGaps && q.State.Backup == nil}
 	goal.Workloads, err = back.definitions(s)
 	if err != nil {

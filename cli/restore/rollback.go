@@ -28,6 +28,8 @@ type rollback struct {
 	deploy.Flags
 	dataFlags
 	withData, force, removeOrphans bool
+	// blamesImages is set unless the operator has asked for the data of some time, which says nothing about an image.
+	blamesImages bool
 
 	app *client.App
 	rollbackChoice
@@ -53,7 +55,7 @@ func (c rollbackChoice) conclusion() any {
 
 // RollbackCommand returns `colloid rollback`.
 func RollbackCommand(a *client.App) *cobra.Command {
-	r := &rollback{app: a, sealed: map[string][]string{}}
+	r := &rollback{app: a, blamesImages: true, sealed: map[string][]string{}}
 	command := &cobra.Command{
 		Use:   "rollback [PROJECT [RELEASE]]",
 		Short: "Return a project to an earlier release",
@@ -61,6 +63,8 @@ func RollbackCommand(a *client.App) *cobra.Command {
 change, and asks for confirmation. RELEASE is a number or an ID from "colloid releases". The default is the last
 good release before the current one, and each further rollback goes further back. Without arguments, the command
 acts on the Compose project in the working directory.
+
+A later "colloid up" keeps out the images that you have rolled back from, unless you add --accept failed-image=SERVICE.
 
 By default, volumes do not change, so the old code must be able to use the current data.
 
@@ -361,6 +365,11 @@ func (r *rollback) prepare(s *client.Session, registers *client.Registers, revis
 		// Each replica has volumes of its own, so their number does not carry over to another kind. Being stopped does.
 		d.Spec = workload.Stopped(old)
 	}
+
+	if r.blamesImages && present != nil && present.ImageDigest != old.ImageDigest {
+		d.FailedImages = deploy.FailedImagesOf(s.App, present)
+	}
+	d.RegistryDigests = s.App.PushedImages().Find(old.Image).RegistryDigestsOf(old)
 
 	request := api.KeepSecrets{Key: d.Key, Old: old.EnvironmentDigest}
 	if present != nil {

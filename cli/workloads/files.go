@@ -164,6 +164,7 @@ func (f fileFlags) complete(ctx context.Context, s *client.Session, all []draft)
 	for i := range all {
 		all[i].pull = (all[i].pull || f.pull) && !f.neverPulls
 		all[i].neverPulls = f.neverPulls
+		all[i].noteImageSource()
 		bases = append(bases, cmp.Or(all[i].basis, all[i].Key))
 	}
 

@@ -133,7 +133,7 @@ An image needs a tag, so that a mistyped service never runs a stranger's image. 
 	flags.files.registerPullPolicy(command)
 	flags.build.register(command)
 	flags.files.registerSelfContained(command)
-	a.RegisterAccept(command, accept.NewVolume, accept.NoSnapshot)
+	a.RegisterAccept(command, accept.FailedImage, accept.NewVolume, accept.NoSnapshot)
 	flags.attach.register(a, command)
 	set := command.Flags()
 	set.SetInterspersed(false)

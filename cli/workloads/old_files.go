@@ -15,6 +15,7 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 )
 
 // findOldFiles looks for the anonymous volumes that hide files of a service's image. The plan then refuses those or, with -V, renews
@@ -59,7 +60,10 @@ func followsDown(s *client.Session, deployed *workload.Spec) bool {
 	}
 
 	releases, err := s.Releases(deployed.Project)
-	return err != nil || (len(releases) > 0 && len(releases[0].Refused) > 0)
+	if err != nil || len(releases) == 0 {
+		return err != nil
+	}
+	return len(releases[0].Refused) > 0 && releases[0].Refused[0] != api.RefusedImage
 }
 
 // fileComparison compares the image of a service with its deployed one, at the paths of its anonymous volumes.

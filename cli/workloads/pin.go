@@ -3,7 +3,6 @@ package workloads
 import (
 	"cmp"
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"slices"
@@ -28,6 +27,33 @@ var architectures = []string{"amd64", "arm64"}
 // needsDigest reports whether the file names the image or module only by a tag or URL.
 func (d *draft) needsDigest() bool {
 	return d.Spec.Runtime != workload.RuntimeProcess && d.Spec.ImageDigest == [32]byte{}
+}
+
+// noteImageSource records whether the file leaves the choice of the image to its registry. It must precede any pinning.
+func (d *draft) noteImageSource() {
+	switch {
+	case d.Spec.Runtime != workload.RuntimeOCI || d.Spec.Client != "":
+	case d.needsDigest() && !d.isLocal && !d.isBuilt && images.HasRegistry(d.Spec):
+		d.ImageSource = workload.SourceTag
+	default:
+		d.ImageSource = workload.SourceFixed
+	}
+}
+
+// wouldRunFailedImage reports whether a one-off job has got an image that its service keeps out. service may be nil.
+func (d *draft) wouldRunFailedImage(a *client.App, service *workload.Spec) bool {
+	if d.Spec.Client == "" || service == nil || plan.AcceptsFailedImage(a.Accepted, client.NameOf(d.basis), service.Project) {
+		return false
+	}
+	return service.Marks.Find(d.Spec.ImageDigest) != nil || service.Marks.Find(d.RegistryDigests...) != nil
+}
+
+// keepOutFailedImage gives a one-off job the image of its service. The job may be a migration that precedes `up`.
+func (d *draft) keepOutFailedImage(service *workload.Spec) error {
+	d.addNote("warning: the job runs the deployed image of %s, because the newer one was rolled back or has failed a rehearsal",
+		client.NameOf(d.basis))
+	d.Spec.Image, d.IsPushed = service.Image, false
+	return d.keepImage(service)
 }
 
 // resolveImages pins each image tag and module URL to a digest, so that all cells run the same image whenever they
@@ -62,6 +88,10 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored *client.Regis
 		err := d.chooseImage(ctx, a, previous, tags)
 		if asksRegistry {
 			d.notePull(tags)
+		}
+		d.RegistryDigests = d.pushed.RegistryDigestsOf(d.Spec)
+		if err == nil && d.wouldRunFailedImage(a, signed) {
+			err = d.keepOutFailedImage(signed)
 		}
 		if err == nil && isUnsigned && !d.isPinnedAnew {
 			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s\n"+
@@ -220,17 +250,16 @@ func (d *draft) keepImage(previous *workload.Spec) error {
 
 // pin stores the resolved digest and architecture in the spec.
 func (d *draft) pin(r *operator.Resolved) error {
-	digits, _ := strings.CutPrefix(r.Digest, "sha256:")
-	raw, err := hex.DecodeString(digits)
-	if err != nil || len(raw) != len(d.Spec.ImageDigest) {
+	digest, isValid := client.ParseDigest(r.Digest)
+	if !isValid {
 		return fmt.Errorf("resolve %s: invalid digest %.80q from runnerd\n  Check that colloid and runnerd are the same version.",
 			d.Spec.Image, output.Printable(r.Digest))
 	}
 
-	copy(d.Spec.ImageDigest[:], raw)
+	d.Spec.ImageDigest = digest
 	d.isPinnedAnew = true
 	d.resolved = r
-	note := fmt.Sprintf("%s: %s is sha256:%x", d.Name(), d.Spec.Image, raw)
+	note := fmt.Sprintf("%s: %s is sha256:%x", d.Name(), d.Spec.Image, digest)
 	if r.Loaded {
 		d.IsPushed = true
 		note += ", pushed or loaded"

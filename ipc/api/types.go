@@ -61,6 +61,7 @@ type CellSelf struct {
 	ID             string       `json:"id"`
 	State          CellPhase    `json:"state"`
 	Version        string       `json:"version"`
+	Format         int          `json:"format,omitempty"` // of its data and messages; 0 before format 4
 	Cluster        string       `json:"cluster"`
 	Join           string       `json:"join"`                  // open or locked
 	JoinWindow     string       `json:"join_window,omitempty"` // networks and remaining time, if open

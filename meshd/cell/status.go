@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/version"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/transport"
@@ -102,7 +103,7 @@ func (c *Cell) selfStatus() api.CellSelf {
 
 	return api.CellSelf{
 		ID: c.config.Self.String(), State: api.CellPhase(c.lifecycle.Phase().String()), Version: c.config.Software,
-		Cluster: hex64(c.lifecycle.ClusterID()), Address: address, Driver: c.config.Driver,
+		Format: version.Format, Cluster: hex64(c.lifecycle.ClusterID()), Address: address, Driver: c.config.Driver,
 		Incarnation: c.incarnation, UptimeSeconds: int64(c.now.Sub(c.started) / time.Second),
 		Authoritative: c.lifecycle.Boot().Authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
 	}

@@ -22,7 +22,7 @@ var shownFields = map[string]string{
 
 	"api.Status": "Cell Cells Network Workloads Volumes SyncCells SyncRoundTrips Conflicts Alarms NeedsHuman ClusterNetwork VIPs " +
 		"Ingress Images SyncRefusals",
-	"api.CellSelf":   "ID State Version Cluster Join Address Isolated Driver Incarnation UptimeSeconds Authoritative Helpers",
+	"api.CellSelf":   "ID State Version Format Cluster Join Address Isolated Driver Incarnation UptimeSeconds Authoritative Helpers",
 	"api.HelperInfo": "Name Connected SilentSeconds Version Degradations",
 	"api.CellInfo": "ID Hostname Labels Address State Unreached Self InPlacement HeldSeconds Revoked Drained Reach Path Relay " +
 		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes Devices CPUMillicores MemoryMiB LimitsEnforced " +

@@ -58,7 +58,7 @@ func raiseKeptOut(status *api.Status, names []string) {
 
 		text := name + " keeps its image, because the newer one was rolled back or has failed a rehearsal"
 		hint := "A fixed image is deployed as usual, and clears this alarm. To take the failed image anyway, add --accept " +
-			api.RefusedImage + "=" + strings.TrimPrefix(name, w.Project+"-") + " to `colloid up`."
+			api.RefusedImage + "=" + name + " to `colloid up`."
 		status.Raise(api.AlarmImageKeptOut.Warning(text, hint).ForWorkload(w.Key).Everywhere())
 	}
 }
