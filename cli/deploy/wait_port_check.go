@@ -25,7 +25,7 @@ func (w *waiter) checkPorts(ctx context.Context, status *api.Status) (pending []
 			return nil, &exit.Error{Code: exit.NeedsOperator, Lines: []string{
 				name + " is ready, but its " + check.Failure,
 				"  For details, see `" + cmdline.Format("colloid logs %s", project) + "`.",
-				"  If the new answer is right, add check_ports=false to the service's update line.",
+				"  If the new answer is right, add `x-colloid: {update: check_ports=false}` to the service.",
 			}}
 		case api.PortsPending:
 			if check.Failure != "" && len(pending) == 0 {

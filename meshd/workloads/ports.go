@@ -208,7 +208,7 @@ func (pc *portChecks) describe(w *api.WorkloadStatus, view *workloadView, add fu
 		w.RouteProblem = check.Failure
 		project := cmp.Or(w.Project, view.name)
 		hint := "Look for the application's error with `" + cmdline.Format("colloid logs %s", project) + "`, or run `" +
-			cmdline.Format("colloid rollback %s", project) + "`. If the new answer is right, add check_ports=false to the service's update line."
+			cmdline.Format("colloid rollback %s", project) + "`. If the new answer is right, add `x-colloid: {update: check_ports=false}` to the service."
 		add(api.AlarmRouteFailing.Critical(view.name+" fails since its project's last release: "+check.Failure, hint).ForWorkload(view.key).Everywhere())
 	}
 }

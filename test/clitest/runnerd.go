@@ -39,7 +39,8 @@ type Runnerd struct {
 	Loaded string // the content of the last file
 	// Pulled has the references that were pulled, and Unanswered the workloads whose last pull has kept their image.
 	Pulled, Unanswered []string
-	pushed             string // the digest of the last image that was pushed
+	Fetched            []string // the digests of the images whose files were asked for
+	pushed             string   // the digest of the last image that was pushed
 }
 
 // Digest returns the digest to which a reference resolves.
@@ -135,6 +136,7 @@ func (c *Cluster) answerRunnerd(host string, q operator.Request, file *os.File, 
 
 	case operator.OperationFiles:
 		_, digest, _ := strings.Cut(q.Reference, "@")
+		r.Fetched = append(r.Fetched, digest)
 		each(operator.Reply{Files: r.Files[digest]})
 
 	case operator.OperationLoad:
