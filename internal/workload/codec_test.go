@@ -292,7 +292,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"Project": true, "ProjectSpelling": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true,
 		"HasImplicitVolumes": true, "StoppedReplicas": true, "StoppedEveryCell": true, "Down": true, "LastCells": true, "Stop": true, "Direct": true,
-		"Edit": true}
+		"Edit": true, "Marks": true}
 
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[Spec]()) {
 		name := field.Name
@@ -305,7 +305,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")
 		s.ProjectSpelling = "shop_"
 		s.Accepted = []string{"no-updates"}
-		s.MovedImage.Digest[0] = 1
+		s.MovedImage.Digest[0], s.Marks.Source = 1, SourceTag
 		s.Recreation, s.FilesOf = 1, "stateful.db"
 		s.TimeZone, s.TimeoutSeconds = "UTC", 1
 		s.Replication = ReplicationSync

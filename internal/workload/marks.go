@@ -54,6 +54,9 @@ func (m Marks) Find(digests ...[32]byte) *FailedImage {
 // Forget removes the entries of an image that has one of some digests.
 func (m *Marks) Forget(digests ...[32]byte) {
 	m.Failed = slices.DeleteFunc(slices.Clone(m.Failed), func(f FailedImage) bool { return slices.Contains(digests, f.Digest) })
+	if len(m.Failed) == 0 {
+		m.Failed = nil
+	}
 }
 
 // Add marks an image as failed, and drops the oldest entry if there are too many.
