@@ -64,7 +64,7 @@ func (s *Supervisor) findHostPaths(ctx context.Context, job *backend.Job) (mount
 	defer cancel()
 
 	for _, m := range job.Spec.HostMounts {
-		grant, _ := job.Permit.Containers.PathGrant(job.Spec.Project, m.Path, m.ReadOnly) // the permit implies one
+		grant, _ := job.Permit.Containers.PathGrant(job.Spec.OriginalProject(), m.Path, m.ReadOnly) // the permit implies one
 		found, failure := s.paths.Find(ctx, hostpath.Request{HostMount: m, Grant: grant, IsLost: m.IsOfEarlierHost(job.Cell)})
 
 		// A later mount may create the directory that this one lacks.
@@ -91,7 +91,7 @@ func (s *Supervisor) checkHostPaths(ctx context.Context, c *policy.Containers, s
 
 	problems := map[string]operator.PathProblem{}
 	for _, m := range spec.DataMounts() {
-		grant, _ := c.PathGrant(spec.Project, m.Path, m.ReadOnly)
+		grant, _ := c.PathGrant(spec.OriginalProject(), m.Path, m.ReadOnly)
 		problem := s.paths.Check(ctx, hostpath.Request{HostMount: m, Grant: grant})
 		if problem.Kind != "" && problems[m.Path].Kind != operator.PathSensitive {
 			problems[m.Path] = problem

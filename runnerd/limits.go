@@ -113,7 +113,11 @@ func (i *instance) processShortage(hits cgroup.Hits) string {
 // furthest above its reservation, and a token reservation protects nothing. A lower priority scores higher. The result is
 // positive, so no workload outranks the host's own services.
 func oomScore(spec *workload.Spec, totalMiB uint32) int {
-	const unreserved, prioritySign = 900, 50
+	const unreserved, prioritySign, highest = 900, 50, 1000
+	if spec.IsRehearsal {
+		return highest
+	}
+
 	advantage := prioritySign*cmp.Compare(spec.Priority, 0) + int(spec.Priority)/3
 	share := uint64(spec.Reserved().MemoryMiB) * 1000 / uint64(max(totalMiB, 1))
 	return max(unreserved-advantage-int(share), 1)

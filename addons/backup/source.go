@@ -80,7 +80,7 @@ func (s source) definitions(status *api.Status) (all []definition, err error) {
 				if err != nil {
 					return fmt.Errorf("%s: %w", key, err)
 				}
-				if d.spec != nil && d.spec.Client == "" {
+				if d.spec != nil && d.spec.Client == "" && !d.spec.IsRehearsal {
 					all = append(all, d)
 				}
 			}
@@ -207,7 +207,7 @@ func (d *definition) addReadableFields() error {
 func volumeNames(status *api.Status) (names []string) {
 	for _, v := range status.Volumes {
 		hasNeverExisted := v.Owner == "" && len(v.Replicas) == 0
-		if !hasNeverExisted && workload.ValidVolumeGroup(v.Name) {
+		if !hasNeverExisted && !v.IsRehearsal && workload.ValidVolumeGroup(v.Name) {
 			names = append(names, v.Name)
 		}
 	}

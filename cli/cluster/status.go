@@ -194,6 +194,7 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 			printAdvisedRedundancy(w, s.App, redundancy)
 			fmt.Fprintln(w)
 		}
+		printUpdates(w, status)
 		printSelf(w, status.Cell, v.verbose)
 		return printCluster(w, status)
 	case len(list) == 1:

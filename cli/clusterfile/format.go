@@ -155,6 +155,7 @@ func (p *printer) operator(o Operator) {
 	}
 	printEach(p, "vip", o.VIPs)
 	printEach(p, "copy", o.Copies)
+	printEach(p, "rehearse", o.Rehearses)
 	p.optional("max_memory", o.MaxMemory.String())
 	p.optional("max_volume_size", o.MaxVolumeSize.String())
 	p.optional("ssh_key", o.SSHKey)

@@ -194,6 +194,9 @@ func (o *Operator) parseSetting(s syntax.Statement, words []string) error {
 	case isLine(s, "copy", 1):
 		o.Copies = append(o.Copies, words[0])
 		return checkWord(words[0])
+	case isLine(s, "rehearse", 1):
+		o.Rehearses = append(o.Rehearses, words[0])
+		return checkWord(words[0])
 	case isLine(s, "max_memory", 1):
 		return o.MaxMemory.Set(words[0])
 	case isLine(s, "max_volume_size", 1):

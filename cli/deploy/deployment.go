@@ -92,7 +92,7 @@ func (d *Deployment) Run(ctx context.Context, s *client.Session, goal plan.Goal)
 		return err
 	}
 
-	_ = c.WriteMarks() // the next deploy tries again
+	_ = c.writeMarks() // the next deploy tries again
 	c.NoteKeptVolumes()
 	c.warnOfUnrepeatedJobs()
 	if err := d.Record(s); err != nil {

@@ -12,8 +12,23 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// WriteMarks stores the new marks of the workloads that the plan otherwise leaves unchanged. That restarts nothing.
-func (c *Change) WriteMarks() (failure error) {
+// Mark stores the marks of a goal whose definitions are the stored ones.
+func Mark(s *client.Session, goal plan.Goal) error {
+	c, err := Prepare(s, goal)
+	if err != nil {
+		return err
+	}
+
+	for _, st := range c.Steps {
+		if st.HasNewMarks && st.Result == plan.Retried {
+			return exit.Errorf(exit.Failed, "%s has failed, and a write would retry it", st.Name())
+		}
+	}
+	return c.writeMarks()
+}
+
+// writeMarks stores the new marks of the workloads that the plan otherwise leaves unchanged. That restarts nothing.
+func (c *Change) writeMarks() (failure error) {
 	for _, st := range c.Steps {
 		if !st.HasNewMarks || st.Result != plan.Unchanged {
 			continue

@@ -35,8 +35,8 @@ func imageOutdated(a *client.App) *cobra.Command {
 		Use:   "outdated",
 		Short: "List the workloads whose image tag now points to another image",
 		Long: `Compares the image of each workload, in all projects, with the image that its tag names in the registry now. It changes
-nothing, and Docker Hub does not count its requests as pulls. To update a project, run "colloid up -d --pull always" beside its file.
-If the file pins a digest, change that digest instead.
+nothing, and Docker Hub does not count its requests as pulls. To update a project, run "colloid up -d --pull always" beside its file,
+or "colloid update" on a host. If the file pins a digest, change that digest instead.
 
 It does not look for other tags, such as 1.28 for 1.27. It skips pushed and loaded images, unless they came from the
 registry, and a move or this machine has pushed them.
@@ -45,7 +45,7 @@ The exit status is 1 if any tag could not be checked.`,
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			return a.With(func(s *client.Session) error {
-				report, err := checkTags(command.Context(), s)
+				report, err := checkTags(command.Context(), s, func(string, *workload.Spec) bool { return true })
 				if err != nil {
 					return err
 				}
@@ -68,7 +68,16 @@ type tagReport struct {
 	failures []string
 }
 
-func checkTags(ctx context.Context, s *client.Session) (*tagReport, error) {
+// FindOutdated compares the selected workloads with their registries. failures describes the tags that could not be checked.
+func FindOutdated(ctx context.Context, s *client.Session, isSelected func(key string, _ *workload.Spec) bool) (_ []OutdatedImage, failures []string, _ error) {
+	report, err := checkTags(ctx, s, isSelected)
+	if err != nil {
+		return nil, nil, err
+	}
+	return report.outdated, report.failures, nil
+}
+
+func checkTags(ctx context.Context, s *client.Session, isSelected func(key string, _ *workload.Spec) bool) (*tagReport, error) {
 	status, err := s.Status()
 	if err != nil {
 		return nil, err
@@ -94,7 +103,7 @@ func checkTags(ctx context.Context, s *client.Session) (*tagReport, error) {
 			}
 
 			follows := !isPushed || (record != nil && record.FollowsRegistry())
-			if HasRegistry(spec) && follows {
+			if HasRegistry(spec) && follows && !spec.IsRehearsal && isSelected(stored.Key, spec) {
 				report.check(ctx, tags, client.NameOf(stored.Key), spec, record)
 			}
 		}

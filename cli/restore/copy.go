@@ -30,6 +30,36 @@ type Copier struct {
 	at     time.Time // zero for the present data
 	flags  deploy.Flags
 	force  bool
+	// sources has the original of each new volume, or is nil to match them by their names. None of those may then start empty.
+	sources map[string]string
+}
+
+// Copy is a new project whose definitions come from no file.
+type Copy struct {
+	From, Project string
+	Workloads     []Definition
+	// Sources has the original of each of its volumes.
+	Sources map[string]string
+}
+
+// CreateCopy starts a new project on a copy of another's present data.
+func CreateCopy(ctx context.Context, s *client.Session, q Copy, flags deploy.Flags) error {
+	var goal plan.Goal
+	for _, definition := range q.Workloads {
+		d, err := definition.desired()
+		if err != nil {
+			return exit.Wrap(client.NameOf(definition.Key), err)
+		}
+
+		d.Place, d.IsInspected = "the copy", true
+		goal.Workloads = append(goal.Workloads, d)
+	}
+
+	d := &deploy.Deployment{Flags: flags}
+	if len(q.Sources) == 0 {
+		return d.Run(ctx, s, goal)
+	}
+	return (&Copier{from: q.From, flags: flags, sources: q.Sources}).createCopy(ctx, s, q.Project, d, goal)
 }
 
 // Register adds --data-from and --at.
@@ -141,7 +171,7 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 		return err
 	}
 
-	sources, err := r.matchVolumes(s.App)
+	sources, err := r.matchVolumes(s.App, c.sources)
 	if err != nil {
 		return err
 	}
@@ -198,8 +228,8 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 }
 
 // matchVolumes returns, for each volume group of the copy, the one whose data it gets. A group is named after one of its
-// volumes, and those begin with the name of their project.
-func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err error) {
+// volumes, and those begin with the name of their project. known takes the place of that rule, unless it is nil.
+func (r *Restore) matchVolumes(a *client.App, known map[string]string) (sources map[string]string, err error) {
 	status, project, from := r.history.Status, r.plan.Project, r.plan.From
 	sources = map[string]string{}
 	var groups []string
@@ -225,7 +255,7 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 			}
 
 			groups = append(groups, name)
-			if source := findOriginal(status, st, slot, project, from); source != "" {
+			if source := cmp.Or(known[name], findOriginal(status, st, slot, project, from)); source != "" {
 				sources[name] = source
 			}
 		}
@@ -279,6 +309,9 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 	r.state = State{Time: st.Time, Volumes: map[string]VolumeState{}, isPresent: c.at.IsZero()}
 	for _, name := range slices.Sorted(maps.Keys(sources)) {
 		original, isCovered := st.Volumes[sources[name]]
+		if !isCovered && c.sources != nil && !plan.FindVolume(r.history.Status, sources[name]).OnlyLease {
+			return exit.Errorf(exit.Failed, "volume %s has no data that could be copied, so nothing was written", sources[name])
+		}
 		if !isCovered && c.at.IsZero() {
 			s.App.Talk("warning: volume %s starts empty, because %s has no data", name, sources[name])
 			continue

@@ -125,6 +125,7 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use; shop- also covers a project shop-billing")
 	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload or as PREFIX*.DOMAIN")
 	add.Flags().StringSliceVar(&o.Copies, "copy", nil, "`PROJECT` whose current data a deploy key may copy; the key may then also delete its own volumes")
+	add.Flags().StringSliceVar(&o.Rehearses, "rehearse", nil, "`PROJECT` of a deploy key for which it may make and delete the copy of \"colloid update\"")
 	add.Flags().Var(&o.MaxMemory, "max-memory", "maximum and default memory limit of a deploy key's workloads, such as 1gb")
 	add.Flags().Var(&o.MaxVolumeSize, "max-volume-size", "maximum and default size of a deploy key's volumes, which must then be synchronous")
 	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")

@@ -46,7 +46,7 @@ func newBoundary(project string, registers *client.Registers) boundary {
 			switch {
 			case spec.Project == project:
 				b.own = append(b.own, r)
-			case spec.Client == "": // a job of `colloid run` only borrows the names of its service
+			case spec.Client == "" && !spec.IsRehearsal: // those only borrow the names of a service
 				b.others = append(b.others, r)
 			}
 		}

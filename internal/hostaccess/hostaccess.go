@@ -56,7 +56,7 @@ func Needs(spec *workload.Spec) (needs []Need) {
 		if m.Share != "" {
 			needs = append(needs, Need{Keyword: Share, Name: m.Share})
 		}
-		needs = append(needs, Need{Keyword: Path, Name: m.Path, Project: spec.Project, ReadOnly: m.ReadOnly})
+		needs = append(needs, Need{Keyword: Path, Name: m.Path, Project: spec.OriginalProject(), ReadOnly: m.ReadOnly})
 	}
 
 	for _, d := range spec.Container.Devices {

@@ -35,6 +35,9 @@ type Operator struct {
 	Copies   []string     `json:"copies,omitempty"`  // projects whose data it may copy into its own
 	Address  string       `json:"address,omitempty"` // of a control plane member
 
+	// Rehearses lists those of a deploy key's own projects of which it may make and delete the copy for `colloid update`.
+	Rehearses []string `json:"rehearses,omitempty"`
+
 	// Proxy lets a deploy key publish those of the ports 80 and 443 that it has on all addresses. It then gets the visitors of
 	// every host name without a route.
 	Proxy bool `json:"proxy,omitempty"`
@@ -59,6 +62,8 @@ func (o Operator) Check() error {
 		return errors.New("invalid host: use a lowercase name such as shop.example.com, *.example.com or preview-*.example.com")
 	case slices.ContainsFunc(o.Copies, func(project string) bool { return !workload.ValidName(project) }):
 		return errors.New("invalid project to copy: use its name, such as shop")
+	case slices.ContainsFunc(o.Rehearses, func(project string) bool { return !workload.ValidName(project) || !o.Owns(project) }):
+		return errors.New("invalid project to rehearse: use the name of one that a prefix covers, such as shop for shop-")
 	}
 	return nil
 }
@@ -72,7 +77,7 @@ func (o Operator) Extends(earlier Operator) bool {
 		return false
 	}
 
-	hasNames := containsAll(o.Prefixes, earlier.Prefixes) && containsAll(o.Hosts, earlier.Hosts)
+	hasNames := containsAll(o.Prefixes, earlier.Prefixes) && containsAll(o.Hosts, earlier.Hosts) && containsAll(o.Rehearses, earlier.Rehearses)
 	hasPorts := containsAll(o.Ports, earlier.Ports) && (o.Proxy || !earlier.Proxy)
 	return hasNames && hasPorts && containsAll(o.VIPs, earlier.VIPs)
 }
@@ -134,12 +139,18 @@ func (o Operator) MayDeploy(key string, spec []byte) error {
 }
 
 // MayCopy reports whether a deploy key may read a project's data into its own.
-func (o Operator) MayCopy(project string) bool { return slices.Contains(o.Copies, project) }
+func (o Operator) MayCopy(project string) bool {
+	return slices.Contains(o.Copies, project) || slices.Contains(o.Rehearses, project)
+}
 
 // OwnsCopy reports whether a deploy key may delete a volume, with its snapshots. That is only for getting rid of copies, so
 // the key needs the right to make some, and a prefix does not count if it also covers an original.
 func (o Operator) OwnsCopy(volume string) bool {
 	group, _ := workload.SplitVolumeGroup(volume)
+	if slices.ContainsFunc(o.Rehearses, func(project string) bool { return strings.HasPrefix(group, workload.RehearsalOf(project)+"-") }) {
+		return true
+	}
+
 	return len(o.Copies) > 0 && slices.ContainsFunc(o.Prefixes, func(prefix string) bool {
 		coversOriginal := slices.ContainsFunc(o.Copies, func(project string) bool { return strings.HasPrefix(project+"-", prefix) })
 		return strings.HasPrefix(group, prefix) && !coversOriginal
@@ -220,6 +231,12 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		return fmt.Errorf("operator %s may not copy the data of %s\n"+
 			"  Add the operator again, with its other flags and as in `%s`.",
 			o.Name, from, cmdline.Format("colloid trust add %s KEY --copy %s", o.Name, from))
+	}
+
+	// The mark hides a workload's alarms, and lets it read the host paths of its original.
+	if project := spec.OriginalProject(); spec.IsRehearsal && !slices.Contains(o.Rehearses, project) {
+		return fmt.Errorf("operator %s may not rehearse the updates of %s\n  To grant that, run `%s`.",
+			o.Name, project, cmdline.Format("sudo colloid update --nightly %s", project))
 	}
 
 	// A module without a project can call all others that have none.
@@ -379,6 +396,9 @@ func (o Operator) Grants() []string {
 	}
 	for _, project := range o.Copies {
 		grants = append(grants, "copy:"+project)
+	}
+	for _, project := range o.Rehearses {
+		grants = append(grants, "rehearse:"+project)
 	}
 
 	if o.MaxMemory != 0 {

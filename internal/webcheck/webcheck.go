@@ -39,6 +39,8 @@ type Request struct {
 // Response is the result of a Request.
 type Response struct {
 	api.PortAnswer
+	// URL is that of the request, with the scheme and the host that it has used.
+	URL url.URL
 	// Location is the absolute target of a redirect, or nil.
 	Location *url.URL
 }
@@ -80,7 +82,7 @@ func (q Request) send(ctx context.Context, scheme string) Response {
 		return result
 	}
 
-	result.Status = response.StatusCode
+	result.Status, result.URL = response.StatusCode, *response.Request.URL
 	if result.Status/100 == 3 {
 		result.Location, _ = response.Location() // without one, there is nothing to follow
 	}

@@ -306,7 +306,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.ProjectSpelling = "shop_"
 		s.Accepted = []string{"no-updates"}
 		s.MovedImage.Digest[0], s.Marks.Source = 1, SourceTag
-		s.Recreation, s.FilesOf = 1, "stateful.db"
+		s.Recreation, s.FilesOf, s.IsRehearsal = 1, "stateful.db", true
 		s.TimeZone, s.TimeoutSeconds = "UTC", 1
 		s.Replication = ReplicationSync
 		s.NetworkMode, s.HostNetwork = NetworkHost, "a"

@@ -137,6 +137,7 @@ var recordCodecs = []recordCodec{
 	listRecord(0xe9, func(s *Spec) *[]string { return &s.Container.DNSSearch }),
 	listRecord(0xea, func(s *Spec) *[]string { return &s.Container.ExtraHosts }),
 	{0xee, encodeHolds, decodeHold},
+	flagRecord(0xef, func(s *Spec) *bool { return &s.IsRehearsal }),
 	numberRecord(0xf0, func(s *Spec) *uint32 { return &s.TimeoutSeconds }),
 	textRecord(0xf1, func(s *Spec) *string { return &s.TimeZone }),
 	{0xf2, encodeRouteRules, decodeRouteRule},

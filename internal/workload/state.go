@@ -33,6 +33,9 @@ type State struct {
 	// FilesOf is set, besides Client, by `colloid cp`: the key of the service whose mounts the job has. The job runs only the
 	// copy that a grant for that service describes.
 	FilesOf string
+	// IsRehearsal marks a workload of the copy that `colloid update` makes. It reaches nothing but that copy, raises no alarm,
+	// and has no backups.
+	IsRehearsal bool
 	// Run is set by meshd in place of Schedule: the run of this instance, in minutes since 1970.
 	Run uint32
 }

@@ -86,6 +86,7 @@ func (s *Spec) check() problems {
 	s.checkContainer(&l)
 	s.checkScheduling(&l)
 	s.checkRestore(&l)
+	s.checkRehearsal(&l)
 	s.checkEdit(&l)
 	s.checkDockerCompatible(&l)
 	s.checkReservation(&l)

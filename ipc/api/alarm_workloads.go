@@ -26,6 +26,14 @@ var (
 		"`colloid up` has kept a service's image, because the newer image was rolled back or has failed a rehearsal.",
 		"Wait for a fixed image, or pin the running image in the file. To take the image anyway, add `--accept failed-image=SERVICE`.")
 
+	AlarmUpdateFailed = defineAlarm("update-failed",
+		"An image that `colloid update` has deployed does not work in production, and may have changed the data.",
+		"Look at the logs. To discard the update and all later writes, run the `colloid rollback --with-data` that the alarm names.")
+
+	AlarmUpdateHeld = defineAlarm("update-held",
+		"`colloid update` has not given a project its new images, because they have failed, or because it could not try them.",
+		"Production has its old images. For the details, run `sudo colloid update PROJECT`.")
+
 	AlarmImageNoUpdates = defineAlarm("image-no-updates",
 		"A pull has kept a service's image, because it could not ask that image's registry.",
 		"Log in with `colloid images login`, or fix the cause that `colloid pull` prints. The next pull that works clears the alarm.")

@@ -49,6 +49,7 @@ type Status struct {
 	Outbox         *OutboxStatus   `json:"outbox,omitempty"`
 	Backups        []BackupHost    `json:"backups,omitempty"`
 	Images         []PushedImage   `json:"images,omitempty"`
+	Updates        []UpdateNote    `json:"updates,omitempty"`
 
 	Protections []Protection `json:"protections,omitempty"` // those that the cluster has or expects
 
@@ -191,6 +192,8 @@ type WorkloadStatus struct {
 	Restoring bool `json:"restoring,omitempty"`
 	// FromDocker is set besides Restoring if the data comes from Docker, in a move.
 	FromDocker bool `json:"from_docker,omitempty"`
+	// IsRehearsal is set for a workload of the copy that `colloid update` makes.
+	IsRehearsal bool `json:"rehearsal,omitempty"`
 	// RouteProblem explains why visitors cannot reach a workload that is otherwise ok. It affects no decision.
 	RouteProblem string `json:"route_problem,omitempty"`
 	// PortCheck is set if any of its ports has answered an HTTP request after a release.

@@ -90,6 +90,8 @@ type VolumeStatus struct {
 	BackupSeconds uint32    `json:"backup_seconds,omitempty"`
 	// AttachedTo lists the cells that have a live directory of the volume. That directory is locked unless its cell is the owner.
 	AttachedTo []string `json:"attached_to,omitempty"`
+	// IsRehearsal is set for a volume of the copy that `colloid update` makes. It has no backups.
+	IsRehearsal bool `json:"rehearsal,omitempty"`
 	// OnlyLease is set for the empty volume of a service that writes to a share.
 	OnlyLease bool `json:"only_lease,omitempty"`
 	// BackupVerified is when a whole full backup of the volume was last read, or zero.

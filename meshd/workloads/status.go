@@ -120,7 +120,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 		if view.spec.Client == "" { // a one-off job names a project only to use its host paths
 			status.Project = view.spec.Project
 		}
-		status.EveryCell = view.spec.EveryCell
+		status.EveryCell, status.IsRehearsal = view.spec.EveryCell, view.spec.IsRehearsal
 		status.HasHealthCheck = view.spec.Health.Kind != workload.HealthDefault && view.spec.Health.Kind != workload.HealthNone
 		if status.HasHealthCheck && view.spec.DockerCompatible {
 			status.UnhealthyAfterSeconds = int(math.Ceil(firstCheckLimit(&view.spec.Health).Seconds()))

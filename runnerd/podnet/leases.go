@@ -29,6 +29,7 @@ type lease struct {
 	owner  string // owning container, if it differs from the lease's name
 	// internal keeps the container from opening connections that leave the cluster.
 	internal bool
+	sealed   bool // see Request.Sealed
 }
 
 // pool is the persistent state of the container network.
@@ -161,10 +162,10 @@ func (p *pool) parse(r record.Record) (err error) {
 	return nil
 }
 
-// parseLease reads "NUMBER NAME HOST:CONTAINER/PROTOCOL ... internal =OWNER", where the last two may be absent.
+// parseLease reads "NUMBER NAME HOST:CONTAINER/PROTOCOL ... internal sealed =OWNER", where the last three may be absent.
 func parseLease(text string) (name string, l lease, err error) {
 	words := strings.Fields(text)
-	if len(words) < 2 || len(words) > 4+PortsMax {
+	if len(words) < 2 || len(words) > 5+PortsMax {
 		return "", l, errors.New("malformed")
 	}
 	l.number, err = strconv.Atoi(words[0])
@@ -180,8 +181,8 @@ func parseLease(text string) (name string, l lease, err error) {
 	}
 
 	for _, word := range words[2:] {
-		if word == "internal" {
-			l.internal = true
+		if word == "internal" || word == "sealed" {
+			l.internal, l.sealed = l.internal || word == "internal", l.sealed || word == "sealed"
 			continue
 		}
 
@@ -231,6 +232,9 @@ func (l *lease) text(name string) string {
 
 	if l.internal {
 		text += " internal"
+	}
+	if l.sealed {
+		text += " sealed"
 	}
 	if l.owner != "" {
 		text += " =" + l.owner
@@ -296,7 +300,7 @@ func (p *pool) capacity() int { return min(capacity(p.ipv4), capacity(p.ipv6)) }
 func (p *pool) take(name string, desired lease) (lease, error) {
 	ports := desired.ports
 	l, known := p.leases[name]
-	isSame := slices.Equal(l.ports, ports) && l.owner == desired.owner && l.internal == desired.internal
+	isSame := slices.Equal(l.ports, ports) && l.owner == desired.owner && l.internal == desired.internal && l.sealed == desired.sealed
 	if known && isSame {
 		return l, nil
 	}
@@ -317,7 +321,7 @@ func (p *pool) take(name string, desired lease) (lease, error) {
 	old := l
 	l.ports = slices.Clone(ports)
 	l.owner = desired.owner
-	l.internal = desired.internal
+	l.internal, l.sealed = desired.internal, desired.sealed
 
 	p.leases[name] = l
 	if err := p.save(); err != nil {

@@ -40,6 +40,7 @@ type Request struct {
 	Cell     uint64
 	Ports    []workload.Port // without ranges
 	Internal bool            // the container may not open connections that leave the cluster
+	Sealed   bool            // it reaches only the other sealed containers of this host, and only they and the host reach it
 	// Offered lists the container ports that IPv6 clients must reach even if the server listens on IPv4 only.
 	Offered []workload.Port
 	// DockerResolver makes the name server answer at the address of Docker's too.
@@ -212,7 +213,7 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (re
 		return result, "", err
 	}
 
-	l, err := n.pool.take(name, lease{ports: ports, internal: request.Internal})
+	l, err := n.pool.take(name, lease{ports: ports, internal: request.Internal, sealed: request.Sealed})
 	if err != nil {
 		return result, "", errors.Join(err, n.downIfIdle())
 	}

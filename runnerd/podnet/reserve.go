@@ -29,7 +29,7 @@ func (n *Network) Reserve(ctx context.Context, name string, request Request) err
 		return err
 	}
 
-	l, err := n.pool.take(name, lease{internal: request.Internal})
+	l, err := n.pool.take(name, lease{internal: request.Internal, sealed: request.Sealed})
 	if err != nil {
 		return errors.Join(err, n.downIfIdle())
 	}

@@ -89,6 +89,7 @@ func (n *Network) applyRules() error {
 	r.translation()
 	r.forwarding()
 	r.hostAccess()
+	r.seal()
 	n.watch.addRules(r)
 	var err error
 

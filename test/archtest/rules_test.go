@@ -101,6 +101,7 @@ var layers = [][]string{
 	{"cli/workloads", "cli/security"},
 	{"cli/backups", "cli/cluster", "cli/docker/link"},
 	{"cli/restore"},
+	{"cli/update"},
 	{"cli/provision"},
 	{"cli"},
 	{"test/clitest"},

@@ -162,7 +162,8 @@ func with[T comparable](list []T, element T) []T {
 // addCommand returns the command that puts an operator in the roster.
 func addCommand(o trust.Operator) []string {
 	words := slices.Concat([]string{"trust", "add", o.Name, o.Key.String(), "--role=" + o.Role},
-		flags("prefix", o.Prefixes), flags("host", o.Hosts), flags("port", o.Ports), flags("vip", o.VIPs), flags("copy", o.Copies))
+		flags("prefix", o.Prefixes), flags("host", o.Hosts), flags("port", o.Ports), flags("vip", o.VIPs), flags("copy", o.Copies),
+		flags("rehearse", o.Rehearses))
 
 	if o.Proxy {
 		words = append(words, "--proxy")

@@ -162,8 +162,16 @@ func (set *Set) describeNeighbours() (lines []string) {
 	hasSocket := func(m engine.Mount) bool { return m.Type == "bind" && workload.IsWithin(socket, resolve(m.Source)) }
 	for _, c := range first.others {
 		if isActive(c) && !first.isInSet(c) && slices.ContainsFunc(c.Mounts, hasSocket) {
-			lines = append(lines, "the container "+c.Name+" has Docker's socket, where it will no longer see "+set.String())
+			lines = append(lines, "the container "+c.Name+" has Docker's socket, where it will no longer see "+set.String()+replacementOf(c))
 		}
 	}
 	return lines
+}
+
+// replacementOf names the command that takes over the work of a container which has Docker's socket, or returns "".
+func replacementOf(c engine.Container) string {
+	if !strings.Contains(c.Config.Image, "watchtower") {
+		return ""
+	}
+	return "; `sudo colloid update --nightly PROJECT` replaces Watchtower, and first tries each update on a copy"
 }

@@ -179,6 +179,7 @@ var levels = map[api.Code]level{
 	api.CodeRecordRelease: levelWrite,
 	api.CodeKeepSecrets:   levelWrite,
 	api.CodeAttendRestore: levelWrite,
+	api.CodeNoteUpdate:    levelWrite,
 	api.CodeNotePull:      levelWrite,
 	api.CodeEditState:     levelRead,
 	api.CodeNoteEdits:     levelWrite,

@@ -487,6 +487,8 @@ func describe(code api.Code, payload []byte) string {
 		return fmt.Sprintf("continue the restore of %.96q", payload)
 	case api.CodeNotePull:
 		return fmt.Sprintf("note a pull of %.96q", payload[min(len(payload), 1):])
+	case api.CodeNoteUpdate:
+		return "note the outcome of an update"
 	case api.CodeNoteEdits:
 		return "note the unsent edits of a workload"
 	case api.CodeKeepSecrets:

@@ -104,7 +104,9 @@ func New(config Config) *Assembly {
 	a.Events = events.New(a.Cell.Host(), config.Events, edges.Sites)
 	a.Cell.Register(a.Events.Registration())
 
-	alarms := health.New(a.Cell.Host(), health.Config{Status: cell.StatusPages(a.Cell), Changed: a.Events.AlarmChanged})
+	alarms := health.New(a.Cell.Host(), health.Config{
+		Status: cell.StatusPages(a.Cell), Exempt: a.Orchestrator.ExemptRehearsals, Changed: a.Events.AlarmChanged,
+	})
 	a.Cell.Register(notify.New(a.Cell.Host(), alarms).Registration())
 	a.Cell.Register(alarms.Registration())
 	a.Cell.Register(watch.New(a.Cell.Host()).Registration())

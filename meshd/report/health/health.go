@@ -38,6 +38,8 @@ const (
 type Config struct {
 	// Status returns the page of the cell's status that follows a workload key.
 	Status func(after string) api.Status
+	// Exempt, if set, removes the alarms from a page that concern nobody.
+	Exempt func(*api.Status)
 	// Changed is called when an alarm is raised, changes its severity or has cleared.
 	Changed func(alarm api.Alarm, cleared bool)
 }

@@ -13,6 +13,10 @@ const remoteMax = 256
 
 // statusPage completes the alarms that the other controllers have put on a page.
 func (c *Controller) statusPage(status *api.Status, after string) {
+	if c.config.Exempt != nil {
+		c.config.Exempt(status)
+	}
+
 	for i := range status.Alarms {
 		a := &status.Alarms[i]
 		hasSubject := a.Cell != "" || a.Workload != "" || a.Volume != "" || a.Route != ""

@@ -20,6 +20,17 @@ func ReleaseKey(project, id string) string { return PrefixRelease + project + ".
 // PortsKey returns the key with the answers of a workload's ports. Older versions merge it like a release, and otherwise ignore it.
 func PortsKey(workload string) string { return PrefixRelease + workload + ".ports" }
 
+const suffixUpdates = ".updates"
+
+// UpdatesKey returns the key with a project's api.UpdateNote. Older versions ignore it like PortsKey.
+func UpdatesKey(project string) string { return PrefixRelease + project + suffixUpdates }
+
+// SplitUpdates is the inverse of UpdatesKey.
+func SplitUpdates(name string) (project string, ok bool) {
+	project, rest, ok := cutDot(name, PrefixRelease)
+	return project, ok && rest == suffixUpdates[1:]
+}
+
 // SplitRelease is the inverse of ReleaseKey.
 func SplitRelease(name string) (project, id string, ok bool) {
 	project, id, ok = cutDot(name, PrefixRelease)

@@ -68,7 +68,8 @@ type Controller struct {
 	host     controller.Host
 	bodies   *blobs.Store
 	inUse    func() map[string]bool
-	projects map[string][]*release // newest first
+	projects map[string][]*release     // newest first
+	updates  map[string]api.UpdateNote // by project
 }
 
 // New returns a controller. inUse returns the projects that have workloads, or nil if they are unknown.
@@ -88,6 +89,7 @@ func (c *Controller) Registration() controller.Registration {
 		Commands: map[api.Code]controller.Command{
 			api.CodeReleases:      c.list,
 			api.CodeRecordRelease: c.record,
+			api.CodeNoteUpdate:    c.noteUpdate,
 			api.CodeKeepSecrets:   c.keepSecrets,
 			api.CodeRestorePlan:   c.restorePlan,
 		},
@@ -95,10 +97,16 @@ func (c *Controller) Registration() controller.Registration {
 }
 
 // Reset implements controller.Controller.
-func (c *Controller) Reset() { c.projects = map[string][]*release{} }
+func (c *Controller) Reset() {
+	c.projects, c.updates = map[string][]*release{}, map[string]api.UpdateNote{}
+}
 
 // KeyChanged implements controller.Controller.
 func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
+	if project, isNote := schema.SplitUpdates(string(name)); isNote {
+		c.loadNote(project)
+	}
+
 	project, id, ok := schema.SplitRelease(string(name))
 	if !ok {
 		return
@@ -215,6 +223,10 @@ func (c *Controller) Sweep() {
 			} else if c.host.Now().Sub(r.lastUsed) > orphanGrace {
 				c.host.Publish(r.key(), nil)
 			}
+		}
+
+		if _, hasNote := c.updates[project]; hasNote && mayRemove && !inUse[project] {
+			c.host.Publish(schema.UpdatesKey(project), nil)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/store/schema"
 )
 
-func (c *Controller) statusPage(status *api.Status, _ string) {
+func (c *Controller) statusPage(status *api.Status, after string) {
 	for i, w := range status.Workloads {
 		if list := c.projects[cmp.Or(w.Project, schema.WorkloadName(w.Key))]; len(list) > 0 {
 			status.Workloads[i].Release = list[0].Number
@@ -20,6 +20,7 @@ func (c *Controller) statusPage(status *api.Status, _ string) {
 
 	c.lowerAlarms(status)
 	c.raiseRefusals(status)
+	c.describeUpdates(status, after == "")
 }
 
 // lowerAlarms replaces the critical alarm of a failed job by a warning once its project has been rolled back. The

@@ -258,6 +258,7 @@ func networkRequest(j *backend.Job) podnet.Request {
 	return podnet.Request{
 		Settings: j.Permit.Containers.Network, Cell: j.Cell, Ports: j.Spec.EachPort(), Offered: offeredPorts(j.Spec),
 		Internal: j.Spec.NetworkMode == workload.NetworkInternal, DockerResolver: j.Spec.DockerCompatible,
+		Sealed: j.Spec.IsRehearsal,
 	}
 }
 

@@ -1,0 +1,105 @@
+package releases
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// decodeNote reads a note that any member may have written.
+func decodeNote(value []byte) (note api.UpdateNote, isValid bool) {
+	if json.Unmarshal(value, &note) != nil || !workload.ValidName(note.Project) {
+		return note, false
+	}
+	if p := note.Problem; p != nil {
+		_, _, isKey := workload.SplitKey(p.Workload)
+		return note, isKey && len(p.Version) <= 16
+	}
+	return note, true
+}
+
+// encodeNote shortens a problem's text until the note fits.
+func encodeNote(note api.UpdateNote) []byte {
+	for {
+		value, _ := json.Marshal(note) // it has just been decoded
+		if len(value) <= wire.ValueMax {
+			return value
+		}
+
+		// A part of a command could do something else, so the hint stays whole or goes.
+		const textMin = 64
+		if p := note.Problem; len(p.Text) > textMin || p.Hint == "" {
+			p.Text = strings.ToValidUTF8(p.Text[:len(p.Text)*7/8], "")
+		} else {
+			p.Hint = ""
+		}
+	}
+}
+
+// noteUpdate serves api.CodeNoteUpdate.
+func (c *Controller) noteUpdate(payload []byte, reply func(controller.Response)) {
+	note, isValid := decodeNote(payload)
+	if !isValid {
+		reply(controller.Failure(api.ErrorInvalid, "malformed note of an update"))
+		return
+	}
+
+	key := schema.UpdatesKey(note.Project)
+	_, isStored := c.updates[note.Project]
+	switch {
+	case note.IsNightly || note.Problem != nil:
+		c.host.Write(key, encodeNote(note), func(err error) {
+			if err != nil {
+				reply(c.host.WriteFailure(key, err))
+				return
+			}
+			reply(controller.Response{Status: api.OK})
+		})
+		return
+	case isStored:
+		c.host.Publish(key, nil)
+	}
+	reply(controller.Response{Status: api.OK})
+}
+
+// loadNote mirrors the key with a project's note.
+func (c *Controller) loadNote(project string) {
+	value, _ := c.host.Value(schema.UpdatesKey(project))
+	if note, isValid := decodeNote(value); isValid && note.Project == project {
+		c.updates[project] = note
+	} else {
+		delete(c.updates, project)
+	}
+}
+
+// describeUpdates adds the notes to the first page of the status, and raises the alarms about the workloads of any page.
+func (c *Controller) describeUpdates(status *api.Status, isFirstPage bool) {
+	if len(c.updates) == 0 {
+		return
+	}
+
+	if isFirstPage {
+		status.Updates = slices.SortedFunc(maps.Values(c.updates), func(a, b api.UpdateNote) int { return cmp.Compare(a.Project, b.Project) })
+	}
+
+	for _, w := range status.Workloads {
+		p := c.updates[cmp.Or(w.Project, schema.WorkloadName(w.Key))].Problem
+		if p == nil || p.Workload != w.Key || p.Version != w.Digest {
+			continue
+		}
+
+		alarm := api.AlarmUpdateHeld.Warning(p.Text, p.Hint)
+		if p.IsCritical {
+			alarm = api.AlarmUpdateFailed.Critical(p.Text, p.Hint)
+		}
+		status.Raise(alarm.ForWorkload(w.Key).Everywhere())
+	}
+}
