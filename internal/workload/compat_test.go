@@ -100,6 +100,8 @@ func recordSpecs(t *testing.T, path string) {
 	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1,
 		Edition: 1, Direct: true, Incarnation: 2, Recreation: 5, HasImplicitVolumes: true, LastCells: []uint64{3}, MovedImage: MovedImage{Digest: [32]byte{6}},
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
+	add("spread.marked", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Update: Update{SkipsPorts: true},
+		Marks: Marks{Source: SourceTag, DeadlineSeconds: 600, Failed: []FailedImage{{[32]byte{1}, 2, true}}}}).Text = ""
 	add("spread.edited", (&Spec{Runtime: RuntimeOCI, Image: "a", EnvironmentDigest: [32]byte{1}}).Edited([32]byte{2}, true)).Text = ""
 	add("stateful.synchronous", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}}).Text = ""

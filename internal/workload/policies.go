@@ -51,7 +51,7 @@ func readDiscardOutput(r *blockReader, s *syntax.Statement) {
 	r.spec.DiscardsOutput = r.boolean(s.Arguments[0])
 }
 
-const updateUsage = "[max_unavailable=NUMBER] [min_ready=10s] [rollback=true|false] [deadline=2m] [stop_first=true|false] [check_ports=false]"
+const updateUsage = "[max_unavailable=NUMBER] [min_ready=10s] [rollback=true|false] [deadline=2m] [stop_first=true|false] [check_ports=true|false]"
 
 func readUpdate(r *blockReader, s *syntax.Statement) {
 	update := &r.spec.Update

@@ -136,6 +136,7 @@ var recordCodecs = []recordCodec{
 	listRecord(0xe8, func(s *Spec) *[]string { return &s.Container.DNS }),
 	listRecord(0xe9, func(s *Spec) *[]string { return &s.Container.DNSSearch }),
 	listRecord(0xea, func(s *Spec) *[]string { return &s.Container.ExtraHosts }),
+	flagRecord(0xed, func(s *Spec) *bool { return &s.Update.SkipsPorts }),
 	{0xee, encodeHolds, decodeHold},
 	flagRecord(0xef, func(s *Spec) *bool { return &s.IsRehearsal }),
 	numberRecord(0xf0, func(s *Spec) *uint32 { return &s.TimeoutSeconds }),
@@ -150,7 +151,6 @@ var recordCodecs = []recordCodec{
 	textRecord(0xf9, func(s *Spec) *string { return &s.FilesOf }),
 	textRecord(0xfa, func(s *Spec) *string { return &s.ProjectSpelling }),
 	flagRecord(0xfb, func(s *Spec) *bool { return &s.Down }),
-	flagRecord(0xfe, func(s *Spec) *bool { return &s.Update.SkipsPorts }),
 }
 
 func codecOf(kind byte) *recordCodec {

@@ -23,7 +23,7 @@ const (
 	tlvMovedImage        = 17 // two SHA-256: in the cluster, and in the registry
 	tlvEdition           = 18 // u8
 	tlvEdit              = 20 // the SHA-256 of the release's environment, and Edit.Base 8
-	tlvMarks             = 25 // source 1, deadline seconds 2, each failed image: SHA-256, settings 8, in rehearsal 1
+	tlvMarks             = 26 // source 1, deadline seconds 2, each failed image: SHA-256, settings 8, in rehearsal 1
 
 	tlvCritical = 0x80
 

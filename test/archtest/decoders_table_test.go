@@ -7,6 +7,7 @@ const delegatesTo = "delegates to "
 var unfuzzed = map[string]string{
 	"test/compat ReadJSON":                     "reads the repository's own fixtures",
 	"internal/helper checkFormat":              "only compares the text with a constant",
+	"cli/client ParseDigest":                   "passes its input to encoding/hex",
 	"cli/cluster readUsage":                    "passes the frames to attach.ParseUsage, which is fuzzed",
 	"cli/docker/move Move.checkReach":          "only tests whether a file of the kernel is empty",
 	"cli/docker/move Move.configuredBinding":   "passes root's own file to encoding/json",

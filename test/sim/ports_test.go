@@ -28,15 +28,15 @@ func (s site) expectPorts(key string, want api.PortCheckState) {
 	}
 }
 
-func inShop(w *workload.Spec) { w.Runtime, w.Project = workload.RuntimeOCI, "shop" }
+func ofShop(w *workload.Spec) { w.Runtime, w.Project = workload.RuntimeOCI, "shop" }
 
 func published(w *workload.Spec) { w.Ports = []workload.Port{{Host: 8080, Container: 80}} }
 
 func startPublishedShop(t *testing.T) site {
 	s := newSiteWith(t, Options{Cells: 3, NetworkRange: smallRange}, Machine{})
 	s.pass(15 * time.Second)
-	s.release("spread.shop-app", "registry.example/app:1", 0, inShop)
-	s.release("spread.shop-proxy", "registry.example/proxy", 30*time.Second, inShop, published)
+	s.release("spread.shop-app", "registry.example/app:1", 0, ofShop)
+	s.release("spread.shop-proxy", "registry.example/proxy", 30*time.Second, ofShop, published)
 	s.expectPorts("spread.shop-proxy", api.PortsPassed)
 	return s
 }
@@ -46,7 +46,7 @@ func TestReleaseFailsIfAnUnchangedProxyAnswersOnlyErrors(t *testing.T) {
 	s := startPublishedShop(t)
 
 	s.answerWith("spread.shop-proxy", http.StatusBadGateway)
-	s.release("spread.shop-app", "registry.example/app:2", time.Minute, inShop)
+	s.release("spread.shop-app", "registry.example/app:2", time.Minute, ofShop)
 	s.expectPorts("spread.shop-proxy", api.PortsPending)
 	s.expectAlarms()
 
@@ -77,6 +77,6 @@ func TestPortCheckCanBeTurnedOff(t *testing.T) {
 
 	s.answerWith("spread.shop-proxy", http.StatusNotFound)
 	unchecked := func(w *workload.Spec) { w.Update.SkipsPorts = true }
-	s.release("spread.shop-proxy", "registry.example/proxy:2", 5*time.Minute, inShop, published, unchecked)
+	s.release("spread.shop-proxy", "registry.example/proxy:2", 5*time.Minute, ofShop, published, unchecked)
 	s.expectAlarms()
 }

@@ -197,7 +197,8 @@ func (c *Checker) Step(now clock.Instant, s Subject, r *Record) (ask []uint16, d
 	if isUrgent := r.Passed != s.Release && !r.IsOverdue; !isUrgent && !c.isAsking && len(c.answers) > 0 {
 		pause = slowInterval
 	}
-	if due = c.next.Add(pause); c.next != 0 && !due.Reached(now) {
+	due = c.next.Add(pause)
+	if c.next != 0 && !due.Reached(now) {
 		return nil, due
 	}
 
