@@ -159,17 +159,17 @@ func (r *run) judgeDeploy(ctx context.Context, a *approval, deployErr error) err
 	}
 
 	r.app.Talk("%v", deployErr)
-	f := &failure{key: r.blame(a), isCritical: true}
+	f := &failure{key: r.blame(a)}
 	if r.mayHaveChangedData(a) || r.rollBack(ctx, a) != nil {
-		r.Result = resultFailed
-		f.cause = fmt.Sprintf("the update of %s has failed in production, where %s does not work", r.Project, client.NameOf(f.key))
+		r.Result, f.wayBack = resultFailed, a.Release
+		f.cause = client.NameOf(f.key) + " does not work with its new image"
 		f.hint = "To return to the images and the data from before the update, run `" +
 			cmdline.Format("colloid rollback %s %d --with-data", r.Project, a.Release) + "`. That discards the later writes."
 		return f
 	}
 
-	r.Result, f.isCritical = resultRolledBack, false
-	f.cause = fmt.Sprintf("the update of %s was rolled back, because %s did not work in production", r.Project, client.NameOf(f.key))
+	r.Result = resultRolledBack
+	f.cause = "the update was rolled back, because " + client.NameOf(f.key) + " did not work in production"
 	f.hint = "See `" + cmdline.Format("colloid logs %s", r.Project) + "`. Colloid keeps that image out, and takes the next one."
 	return f
 }

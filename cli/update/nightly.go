@@ -193,7 +193,7 @@ func (r *run) look(ctx context.Context) error {
 
 // keepsOutImage reports whether the newest release is a rollback, whose alarm lasts until a fixed image has come.
 func (r *run) keepsOutImage() bool {
-	return !r.record.Problem.IsCritical && len(r.history.Releases) > 0 && r.history.Releases[0].RollbackTo != 0
+	return !r.record.Problem.IsCritical() && len(r.history.Releases) > 0 && r.history.Releases[0].RollbackTo != 0
 }
 
 // observe notes since when each workload has been behind its tag, and since when the tag has had its present digest.
@@ -252,18 +252,18 @@ func (r *run) updateTonight(ctx context.Context) error {
 
 // noteDelay raises the alarm for a service that has been behind for too long. obstacle is the present cause, or nil.
 func (r *run) noteDelay(obstacle error) {
-	if problem := r.record.Problem; problem != nil && (r.isBroken() || !problem.IsCritical) {
+	if problem := r.record.Problem; problem != nil && (r.isBroken() || !problem.IsCritical()) {
 		return
 	}
 
 	r.record.Problem = nil
 	for _, key := range slices.Sorted(maps.Keys(r.record.Seen)) {
 		if behind := r.now().Sub(r.record.Seen[key].BehindSince); behind >= max(alarmAfter, r.MinAge+week) {
-			text := fmt.Sprintf("%s has had no update for %d days", client.NameOf(key), behind/day)
+			text := fmt.Sprintf("%s has been behind its tag for %d days", client.NameOf(key), behind/day)
 			if obstacle != nil {
 				text += ": " + exit.CauseOf(obstacle)
 			}
-			r.record.Problem = &api.UpdateProblem{Workload: key, Text: text, Hint: r.repeatHint()}
+			r.record.Problem = &api.UpdateProblem{Workload: key, Text: text}
 			return
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -64,8 +63,8 @@ func (r *run) rehearse(ctx context.Context) (took time.Duration, err error) {
 	cleanUpErr := r.cleanUpCopy(ctx)
 	if f, isOfImages := errors.AsType[*failure](err); isOfImages && ctx.Err() == nil {
 		r.Result = resultRehearsalFailed
-		f.cause = fmt.Sprintf("%s was not updated, because its rehearsal has failed: %s", r.Project, f.cause)
-		f.hint = "Production is unchanged. " + r.repeatHint()
+		f.cause = "in the rehearsal, " + f.cause
+		f.hint = "Production is unchanged."
 		r.markFailedImages()
 	}
 	return took, cmp.Or(err, cleanUpErr, ctx.Err())

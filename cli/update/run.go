@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"time"
@@ -185,8 +184,8 @@ type failure struct {
 	key   string // of the workload in production that it concerns
 	cause string // has none of the workload's output, because it goes to webhooks
 	hint  string
-	// isCritical is set if production has the images that fail.
-	isCritical bool
+	// wayBack is set if production has the images that fail; see api.UpdateProblem.
+	wayBack uint32
 }
 
 func (f *failure) Error() string { return cmdline.WithRemedy(f.cause, f.hint) }
@@ -201,11 +200,10 @@ func (r *run) conclude(ctx context.Context, err error) error {
 	f, isOfImages := errors.AsType[*failure](err)
 	switch {
 	case isOfImages:
-		r.record.Problem = &api.UpdateProblem{Workload: f.key, Text: f.cause, Hint: f.hint, IsCritical: f.isCritical}
+		r.record.Problem = &api.UpdateProblem{Workload: f.key, Text: f.cause, WayBack: f.wayBack}
 		err = exit.Errorf(exit.NeedsOperator, "%w", f)
 	case err != nil:
-		text := fmt.Sprintf("%s was not updated: %s", r.Project, exit.CauseOf(err))
-		r.record.Problem = &api.UpdateProblem{Workload: r.Images[0].key(r.history), Text: text, Hint: r.repeatHint()}
+		r.record.Problem = &api.UpdateProblem{Workload: r.Images[0].key(r.history), Text: exit.CauseOf(err)}
 	}
 
 	if err != nil {
@@ -215,10 +213,6 @@ func (r *run) conclude(ctx context.Context, err error) error {
 		err = noteErr
 	}
 	return err
-}
-
-func (r *run) repeatHint() string {
-	return "For the details, run `" + cmdline.Format("sudo colloid update %s", r.Project) + "`, or see `journalctl -u colloid-update`."
 }
 
 // noteUpToDate clears the alarm about an image that the project no longer lacks.
@@ -234,7 +228,7 @@ func (r *run) noteUpToDate() error {
 // isBroken reports whether production still has the release of an update that has failed there.
 func (r *run) isBroken() bool {
 	problem, current := r.record.Problem, r.history.Current
-	return problem != nil && problem.IsCritical && (current == nil || current.Outcome != api.ReleaseGood)
+	return problem != nil && problem.IsCritical() && (current == nil || current.Outcome != api.ReleaseGood)
 }
 
 // note saves the record, and tells the cluster what its status shows about the project's updates.

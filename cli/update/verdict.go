@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -198,7 +197,7 @@ func (t target) request(address netip.AddrPort) webcheck.Request {
 		scheme = "http"
 	}
 	q.URL.Scheme = "http"
-	q.Header = http.Header{"X-Forwarded-Proto": {scheme}, "X-Forwarded-Host": {t.url.Host}}
+	q.Header = map[string][]string{"X-Forwarded-Proto": {scheme}, "X-Forwarded-Host": {t.url.Host}}
 	if t.route.Rule(workload.RuleStrip) == "true" {
 		q.URL.Path, q.URL.RawPath = strings.TrimPrefix(q.URL.Path, t.route.Path), ""
 	}

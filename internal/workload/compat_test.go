@@ -102,6 +102,7 @@ func recordSpecs(t *testing.T, path string) {
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("spread.marked", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Update: Update{SkipsPorts: true},
 		Marks: Marks{Source: SourceTag, DeadlineSeconds: 600, Failed: []FailedImage{{[32]byte{1}, 2, true}}}}).Text = ""
+	add("spread.rehearsed", &Spec{Runtime: RuntimeOCI, Image: "a", Project: "a-rehearsal", NetworkMode: NetworkInternal, IsRehearsal: true}).Text = ""
 	add("spread.edited", (&Spec{Runtime: RuntimeOCI, Image: "a", EnvironmentDigest: [32]byte{1}}).Edited([32]byte{2}, true)).Text = ""
 	add("stateful.synchronous", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}}).Text = ""

@@ -20,7 +20,9 @@ type UpdateProblem struct {
 	Workload string `json:"workload"` // a key
 	Version  string `json:"version"`  // see WorkloadStatus.Digest
 	Text     string `json:"text"`
-	Hint     string `json:"hint"`
-	// IsCritical is set if production has the images that fail.
-	IsCritical bool `json:"critical,omitempty"`
+	// WayBack is set if production has the images that fail. It is the number of the release from before the update.
+	WayBack uint32 `json:"way_back,omitempty"`
 }
+
+// IsCritical reports whether production has the images that fail.
+func (p *UpdateProblem) IsCritical() bool { return p.WayBack != 0 }

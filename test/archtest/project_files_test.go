@@ -19,6 +19,7 @@ var otherFiles = map[string]string{
 	"cli/host/":                     "the state and the settings of the local cell",
 	"cli/compose/live.go":           "only whether a mounted directory has a file",
 	"cli/docker/movedlist/":         "the host's list and links",
+	"cli/update/record.go":          "the host's records",
 	"cli/edits/host.go":             "the host's records and its pinned key",
 	"cli/asroot/lock_linux.go":      "the host's locks",
 	"cli/docker/engine/":            "Docker's settings",

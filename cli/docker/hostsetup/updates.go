@@ -56,10 +56,8 @@ func GrantUpdates(ctx context.Context, a *client.App, specs []*workload.Spec, re
 
 // entryOfRoot returns the roster's entry for the key with which root signs, or else a new one without any rights.
 func entryOfRoot(ctx context.Context, a *client.App, roster []trust.Operator) (trust.Operator, error) {
-	var key trust.Key
-	if private, err := client.OperatorKey(a); err == nil {
-		key = trust.PublicKey(private)
-	} else if key, err = ensureLinkKey(ctx, a); err != nil {
+	key, err := keyOfRoot(ctx, a)
+	if err != nil {
 		return trust.Operator{}, exit.Wrap("create a key for this host", err)
 	}
 
@@ -71,4 +69,11 @@ func entryOfRoot(ctx context.Context, a *client.App, roster []trust.Operator) (t
 	host, _ := os.Hostname() // the rest is a name too
 	name := compose.NativeName("updates-" + key.String()[:8] + "-" + host)
 	return trust.Operator{Name: name[:min(len(name), 48)], Key: key, Role: trust.RoleDeploy}, nil
+}
+
+func keyOfRoot(ctx context.Context, a *client.App) (trust.Key, error) {
+	if private, err := client.OperatorKey(a); err == nil {
+		return trust.PublicKey(private), nil
+	}
+	return ensureLinkKey(ctx, a)
 }

@@ -36,6 +36,9 @@ func FuzzSplitKeys(f *testing.F) {
 		if workload, field, ok := SplitRollout(name); ok && (RolloutKey(workload, field) != name || !ValidWorkloadName(workload)) {
 			t.Fatalf("%q taken for %q of %q", name, field, workload)
 		}
+		if project, ok := SplitUpdates(name); ok && UpdatesKey(project) != name {
+			t.Fatalf("%q taken for the updates of %q", name, project)
+		}
 		if cell, ok := SplitDrain(name); ok && DrainKey(cell) != name {
 			t.Fatalf("%q was parsed as the drain key of %v", name, cell)
 		}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
@@ -34,13 +35,8 @@ func encodeNote(note api.UpdateNote) []byte {
 			return value
 		}
 
-		// A part of a command could do something else, so the hint stays whole or goes.
-		const textMin = 64
-		if p := note.Problem; len(p.Text) > textMin || p.Hint == "" {
-			p.Text = strings.ToValidUTF8(p.Text[:len(p.Text)*7/8], "")
-		} else {
-			p.Hint = ""
-		}
+		text := note.Problem.Text
+		note.Problem.Text = strings.ToValidUTF8(text[:len(text)*7/8], "")
 	}
 }
 
@@ -91,15 +87,20 @@ func (c *Controller) describeUpdates(status *api.Status, isFirstPage bool) {
 	}
 
 	for _, w := range status.Workloads {
-		p := c.updates[cmp.Or(w.Project, schema.WorkloadName(w.Key))].Problem
-		if p == nil || p.Workload != w.Key || p.Version != w.Digest {
-			continue
+		project := cmp.Or(w.Project, schema.WorkloadName(w.Key))
+		if p := c.updates[project].Problem; p != nil && p.Workload == w.Key && p.Version == w.Digest {
+			status.Raise(updateAlarm(project, p).ForWorkload(w.Key).Everywhere())
 		}
-
-		alarm := api.AlarmUpdateHeld.Warning(p.Text, p.Hint)
-		if p.IsCritical {
-			alarm = api.AlarmUpdateFailed.Critical(p.Text, p.Hint)
-		}
-		status.Raise(alarm.ForWorkload(w.Key).Everywhere())
 	}
+}
+
+func updateAlarm(project string, p *api.UpdateProblem) api.Alarm {
+	if p.IsCritical() {
+		return api.AlarmUpdateFailed.Critical("the update of "+project+" has failed in production: "+p.Text,
+			"To return to the images and the data from before the update, run `"+
+				cmdline.Format("colloid rollback %s %d --with-data", project, p.WayBack)+"`. That discards the later writes.")
+	}
+
+	return api.AlarmUpdateHeld.Warning(project+" keeps its old images: "+p.Text,
+		"For the details, see `journalctl -u colloid-update`, or run `"+cmdline.Format("sudo colloid update %s", project)+"`.")
 }
