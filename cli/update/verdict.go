@@ -154,7 +154,7 @@ func (r *run) follow(from target, to *url.URL) target {
 // fetch requests a page from production or from the copy. keyOf gives the key there.
 func (r *run) fetch(ctx context.Context, status *api.Status, t target, keyOf func(string) string) (answer api.PortAnswer) {
 	for hop := range redirectsMax {
-		address := addressOf(client.FindWorkload(status, keyOf(t.key)), t.port)
+		address := addressOf(status, keyOf(t.key), t.port)
 		if !address.IsValid() {
 			return answer
 		}
@@ -204,14 +204,15 @@ func (t target) request(address netip.AddrPort) webcheck.Request {
 	return q
 }
 
-// addressOf returns a port of one of a workload's ready containers, or the zero value. w may be nil.
-func addressOf(w *api.WorkloadStatus, port uint16) netip.AddrPort {
-	if w == nil {
+// addressOf returns a port at a workload's service address, which leads to a ready container on any host. It may be the zero value.
+func addressOf(status *api.Status, key string, port uint16) netip.AddrPort {
+	if status.ClusterNetwork == nil {
 		return netip.AddrPort{}
 	}
 
-	for _, instance := range w.Instances {
-		if address, err := netip.ParseAddr(instance.Address); err == nil && instance.State == api.InstanceReady {
+	for _, service := range status.ClusterNetwork.Services {
+		if service.Name == client.NameOf(key) && len(service.Addresses) > 0 {
+			address, _ := netip.ParseAddr(service.Addresses[0]) // the result is invalid then
 			return netip.AddrPortFrom(address, port)
 		}
 	}
