@@ -195,7 +195,12 @@ func (r *run) mayHaveChangedData(a *approval) bool {
 }
 
 func (r *run) rollBack(ctx context.Context, a *approval) error {
-	err := r.app.Run(ctx, "rollback", r.Project, fmt.Sprint(a.Release), "--yes", "--wait")
+	command := []string{"rollback", r.Project, fmt.Sprint(a.Release), "--yes", "--wait"}
+	if r.app.Socket == "" {
+		command = append(command, "--context", client.LocalContext) // root's current context may name other hosts
+	}
+
+	err := r.app.Run(ctx, command...)
 	if err != nil {
 		r.app.Talk("the rollback has failed too: %v", err)
 	}

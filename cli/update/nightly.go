@@ -252,7 +252,7 @@ func (r *run) updateTonight(ctx context.Context) error {
 
 // noteDelay raises the alarm for a service that has been behind for too long. obstacle is the present cause, or nil.
 func (r *run) noteDelay(obstacle error) {
-	if problem := r.record.Problem; problem != nil && (r.isBroken() || !problem.IsCritical()) {
+	if r.hasAlarm() && (r.isBroken() || !r.record.Problem.IsCritical()) {
 		return
 	}
 
@@ -267,4 +267,15 @@ func (r *run) noteDelay(obstacle error) {
 			return
 		}
 	}
+}
+
+// hasAlarm reports whether the recorded problem still raises its alarm. Any new version of its workload ends that.
+func (r *run) hasAlarm() bool {
+	problem := r.record.Problem
+	if problem == nil {
+		return false
+	}
+
+	w := client.FindWorkload(r.history.Status, problem.Workload)
+	return w != nil && w.Digest == problem.Version
 }

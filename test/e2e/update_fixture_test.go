@@ -133,7 +133,7 @@ type updating struct {
 
 func (s updatedShop) beginUpdate(arguments ...string) updating {
 	u := updating{s.cell.CLI(s.t.Context(), append([]string{"update"}, arguments...)...), new(clitest.SharedBuffer), new(clitest.SharedBuffer)}
-	u.Env = append(u.Env, "COLLOID_DIR="+s.cell.Directory)
+	u.Env = append(u.Env, "COLLOID_DIR="+s.ConfigDirectory(0)) // it has the pinned root key
 	u.Stdout, u.Stderr = u.output, u.errors
 	s.check(s.cell.Do(u.Start))
 	return u
