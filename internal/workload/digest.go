@@ -19,6 +19,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.dropEdit()
 	instance.Replicas = 0
 	instance.Stop, instance.Grace = Stop{}, 0
+	instance.Marks = Marks{}
 	instance.HasImplicitVolumes = false
 	instance.clearReplication()
 	instance.Priority = 0

@@ -65,7 +65,8 @@ func appendSpec(dst []byte, s *Spec) []byte {
 	s.encodeEdit(&w)
 	w.putUnknown(s, tlvEdit, tlvMayBeTask)
 	w.putIf(s.MayBeTask, tlvMayBeTask)
-	w.putUnknown(s, tlvMayBeTask, math.MaxUint8)
+	s.Marks.encode(&w)
+	w.putUnknown(s, tlvMarks, math.MaxUint8)
 	w.critical(s)
 	return w.dst
 }

@@ -29,6 +29,7 @@ type State struct {
 	Grace Grace
 	// MovedImage lasts for as long as the definition names the same image.
 	MovedImage MovedImage
+	Marks      Marks
 
 	// RestoreID identifies the last restore of the project, or is 0. A later one has a higher ID, and ends all revisions with
 	// a lower one for good.
@@ -41,6 +42,9 @@ type State struct {
 	// FilesOf is set, besides Client, by `colloid cp`: the key of the service whose mounts the job has. The job runs only the
 	// copy that a grant for that service describes.
 	FilesOf string
+	// IsRehearsal marks a workload of the copy that `colloid update` makes. It reaches nothing but that copy, raises no alarm,
+	// and has no backups.
+	IsRehearsal bool
 	// Run is set by meshd in place of Schedule: the run of this instance, in minutes since 1970.
 	Run uint32
 }

@@ -24,6 +24,7 @@ const (
 	tlvEdition           = 18 // u8
 	tlvEdit              = 20 // the SHA-256 of the release's environment, and Edit.Base 8
 	tlvMayBeTask         = 26 // no value
+	tlvMarks             = 27 // source 1, deadline seconds 2, each failed image: SHA-256, settings 8, in rehearsal 1
 
 	tlvCritical = 0x80
 
@@ -40,7 +41,7 @@ const (
 // tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	between := func(first, last byte) bool { return first <= kind && kind <= last }
-	isInformative := between(tlvReplicationFactor, tlvEdition) || kind == tlvEdit || kind == tlvMayBeTask
+	isInformative := between(tlvReplicationFactor, tlvEdition) || kind == tlvEdit || between(tlvMayBeTask, tlvMarks)
 	return isInformative || between(tlvCommand, tlvAlias) || codecOf(kind) != nil
 }
 

@@ -49,6 +49,7 @@ type Status struct {
 	Outbox         *OutboxStatus   `json:"outbox,omitempty"`
 	Backups        []BackupHost    `json:"backups,omitempty"`
 	Images         []PushedImage   `json:"images,omitempty"`
+	Updates        []UpdateNote    `json:"updates,omitempty"`
 
 	Protections []Protection `json:"protections,omitempty"` // those that the cluster has or expects
 
@@ -61,6 +62,7 @@ type CellSelf struct {
 	ID             string       `json:"id"`
 	State          CellPhase    `json:"state"`
 	Version        string       `json:"version"`
+	Format         int          `json:"format,omitempty"` // of its data and messages; 0 before format 4
 	Cluster        string       `json:"cluster"`
 	Join           string       `json:"join"`                  // open or locked
 	JoinWindow     string       `json:"join_window,omitempty"` // networks and remaining time, if open
@@ -190,8 +192,12 @@ type WorkloadStatus struct {
 	Restoring bool `json:"restoring,omitempty"`
 	// FromDocker is set besides Restoring if the data comes from Docker, in a move.
 	FromDocker bool `json:"from_docker,omitempty"`
+	// IsRehearsal is set for a workload of the copy that `colloid update` makes.
+	IsRehearsal bool `json:"rehearsal,omitempty"`
 	// RouteProblem explains why visitors cannot reach a workload that is otherwise ok. It affects no decision.
 	RouteProblem string `json:"route_problem,omitempty"`
+	// PortCheck is set if any of its ports has answered an HTTP request after a release.
+	PortCheck *PortCheck `json:"port_check,omitempty"`
 	// HeldRequests is the number of its requests that wait for an instance, on all edges.
 	HeldRequests int `json:"held_requests,omitempty"`
 	// ClosesPorts is set if it has been stopped, and the answering host has yet to free its published ports.

@@ -22,7 +22,7 @@ var shownFields = map[string]string{
 
 	"api.Status": "Cell Cells Network Workloads Volumes SyncCells SyncRoundTrips Conflicts Alarms NeedsHuman ClusterNetwork VIPs " +
 		"Ingress Images SyncRefusals",
-	"api.CellSelf":   "ID State Version Cluster Join Address Isolated Driver Incarnation UptimeSeconds Authoritative Helpers",
+	"api.CellSelf":   "ID State Version Format Cluster Join Address Isolated Driver Incarnation UptimeSeconds Authoritative Helpers",
 	"api.HelperInfo": "Name Connected SilentSeconds Version Degradations",
 	"api.CellInfo": "ID Hostname Labels Address State Unreached Self InPlacement HeldSeconds Revoked Drained Reach Path Relay " +
 		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes Devices CPUMillicores MemoryMiB LimitsEnforced " +
@@ -32,7 +32,9 @@ var shownFields = map[string]string{
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
 		"WasGood Stopped Release Restoring FromDocker VolumeGroup EveryCell RouteProblem HeldRequests ClosesPorts " +
-		"HasHealthCheck UnhealthyAfterSeconds",
+		"HasHealthCheck UnhealthyAfterSeconds PortCheck",
+	"api.PortCheck":  "State Answers Failure",
+	"api.PortAnswer": "Port Status",
 	"api.InstanceInfo": "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo " +
 		"Started Deadline Finishing Fetch",
 	"api.Fetch":          "Bytes Total Work",

@@ -183,8 +183,16 @@ func (set *Set) describeNeighbours() (lines []string) {
 	first := set.first().survey
 	for _, c := range first.others {
 		if isActive(c) && !first.isInSet(c) && set.hasSocket(c) {
-			lines = append(lines, "the container "+c.Name+" has Docker's socket, where it will no longer see "+set.String())
+			lines = append(lines, "the container "+c.Name+" has Docker's socket, where it will no longer see "+set.String()+replacementOf(c))
 		}
 	}
 	return lines
+}
+
+// replacementOf names the command that takes over the work of a container which has Docker's socket, or returns "".
+func replacementOf(c engine.Container) string {
+	if !strings.Contains(c.Config.Image, "watchtower") {
+		return ""
+	}
+	return "; `sudo colloid update --nightly PROJECT` replaces Watchtower, and first tries each update on a copy"
 }

@@ -147,6 +147,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 
 	r := record.Record{}
 	saveHealth(r, j.Image.Healthcheck)
+	saveExposedPorts(r, j.Image.ExposedPorts)
 	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
 		return nil, err
 	}
@@ -270,6 +271,7 @@ func networkRequest(j *backend.Job) podnet.Request {
 	return podnet.Request{
 		Settings: j.Permit.Containers.Network, Cell: j.Cell, Ports: j.Spec.EachPort(), Offered: offeredPorts(j.Spec),
 		Internal: j.Spec.NetworkMode == workload.NetworkInternal, DockerResolver: j.Spec.DockerCompatible,
+		Sealed: j.Spec.IsRehearsal,
 	}
 }
 
