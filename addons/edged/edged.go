@@ -135,8 +135,8 @@ func Run(ctx context.Context, socket string, options policyfile.Options, restart
 		reported := d.vacated
 		err := d.sync(ctx, client)
 
-		// A stop waits for the report, so that must not wait for the next change.
-		for err == nil && (d.proxy.Withdraw() || !slices.Equal(reported, d.vacated)) {
+		// A stop or an update waits for the report, so that must not wait for the next change.
+		for err == nil && (d.proxy.Withdraw() || d.proxy.Settle() || !slices.Equal(reported, d.vacated)) {
 			reported = d.vacated
 			err = d.sync(ctx, client)
 		}

@@ -80,8 +80,11 @@ func Replicas(status *api.Status, key string) []Replica {
 
 	// An old instance stays ready while its successor is on probation, but gets no new requests.
 	age := func(r Replica) int {
-		if r.Info.Digest == w.Digest {
+		switch {
+		case r.Info.Digest == w.Digest:
 			return 0
+		case r.Info.Replaced:
+			return 2
 		}
 		return 1
 	}

@@ -72,15 +72,15 @@ func (w *waiter) pollContainers(ctx context.Context, specs map[string]*workload.
 	return pending, nil
 }
 
-// hasItsContainers reports whether each replica has started in the desired revision, and no other container is left. An earlier
-// container would otherwise receive the `exec` that follows an update. One that only finishes its requests does not.
+// hasItsContainers reports whether each replica has started in the desired revision, and no other container can still get
+// the request or the `exec` that follows an update.
 func hasItsContainers(w *api.WorkloadStatus, spec *workload.Spec) bool {
 	started := 0
 	for _, i := range w.Instances {
 		isReplica := spec.EveryCell || i.Slot < int(spec.Replicas)
 		isDesired := isReplica && i.Digest == w.Digest && i.State != api.InstanceStopping
 		switch {
-		case i.State == api.InstanceUnreachable || i.Finishing:
+		case i.State == api.InstanceUnreachable || i.Finishing || (i.Replaced && w.Switched):
 		case isDesired && (!i.Started.IsZero() || i.State == api.InstanceReady || i.State == api.InstanceEnded):
 			started++
 		case i.ExitCode == nil:
@@ -153,6 +153,9 @@ func cannotLaunch(w *api.WorkloadStatus) bool {
 // warnOfContainers names the containers that have already failed, those whose update may still be undone, and those
 // whose stop no host can confirm.
 func (w *waiter) warnOfContainers(status *api.Status) {
+	const useWait = "\n  To learn the result, repeat the command with --wait."
+
+	var notes []string
 	for _, key := range w.keys {
 		now := client.FindWorkload(status, key)
 		isStopped := now.Replicas == 0
@@ -162,8 +165,9 @@ func (w *waiter) warnOfContainers(status *api.Status) {
 		for _, r := range client.Replicas(status, key) {
 			switch {
 			case mayBeUndone && now.HasHealthCheck && r.Info.State == api.InstanceStarting:
-				w.session.App.Talk("%s is not healthy yet, and an update that stays unhealthy is undone\n"+
-					"  To learn the result, repeat the command with --wait.", r.Name())
+				notes = append(notes, r.Name()+" is not healthy yet, and an update that stays unhealthy is undone"+useWait)
+			case mayBeUndone && r.Info.Replaced && r.Info.State == api.InstanceReady:
+				notes = append(notes, r.Name()+" serves its new version, and the old container takes over if that fails its probation"+useWait)
 			case isStopped && r.IsUnreachable():
 				w.session.App.Talk("warning: %s may still be running on %s, which does not answer", r.Name(), client.CellName(status, r.Info.Cell))
 			case !isStopped && (r.Info.State == api.InstanceBackoff || r.Info.State == api.InstanceFailed):
@@ -171,4 +175,5 @@ func (w *waiter) warnOfContainers(status *api.Status) {
 			}
 		}
 	}
+	w.session.App.TalkGrouped(notes)
 }

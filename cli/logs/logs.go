@@ -216,10 +216,11 @@ func (f *Follower) find(status *api.Status) ([]client.Replica, error) {
 	}
 
 	if f.version != "" {
-		all = slices.DeleteFunc(all, func(r client.Replica) bool { return r.Info.Digest != f.version })
+		return slices.DeleteFunc(all, func(r client.Replica) bool { return r.Info.Digest != f.version }), nil
 	}
 
-	return all, nil
+	// Docker would have removed a container that an update has replaced. One that is being followed stays open.
+	return slices.DeleteFunc(all, func(r client.Replica) bool { return r.Info.Replaced }), nil
 }
 
 func (f *Follower) disconnect() {

@@ -51,7 +51,7 @@ func (f *psFlags) parseComposeFlags() error {
 }
 
 func (r instanceRow) dockerState() string {
-	if r.Finishing {
+	if r.Finishing || r.Replaced {
 		return dockerRemoving // a script expects one container after `up -d`
 	}
 
@@ -96,6 +96,8 @@ func (r instanceRow) dockerStatus() string {
 	}
 
 	switch state, health := r.dockerState(), r.dockerHealth(); {
+	case r.Replaced && r.State == api.InstanceReady:
+		return "Standby"
 	case health == "starting":
 		return up + " (health: starting)"
 	case health != "":

@@ -194,6 +194,8 @@ type WorkloadStatus struct {
 	RouteProblem string `json:"route_problem,omitempty"`
 	// HeldRequests is the number of its requests that wait for an instance, on all edges.
 	HeldRequests int `json:"held_requests,omitempty"`
+	// Switched is set while an old version still runs, but every reachable host and edge sends all new traffic to this version.
+	Switched bool `json:"switched,omitempty"`
 	// ClosesPorts is set if it has been stopped, and the answering host has yet to free its published ports.
 	ClosesPorts bool `json:"closes_ports,omitempty"`
 	// NoOtherHost is the reason why no other host could run a service that runs on one host. It is empty in a cluster of one host.
@@ -224,6 +226,8 @@ type InstanceInfo struct {
 	PID      int           `json:"pid,omitempty"`       // local instances only
 	OOMKills int           `json:"oom_kills,omitempty"` // local instances only
 	Reason   string        `json:"reason,omitempty"`
+	// Replaced is set if another version of its replica is ready on its host, and gets the new connections.
+	Replaced bool `json:"replaced,omitempty"`
 	// Finishing is set if an update has replaced the instance, which stays only until its open requests have ended.
 	Finishing bool `json:"finishing,omitempty"`
 	// BoundTo has an entry for each of Ports if any is published on one address only: that address, or "" for Address.

@@ -24,6 +24,7 @@ func (d *Daemon) bindHelpers() {
 	d.runner.DigestKey = func(workload string) []byte { return cell.DigestKey(d.cell, workload) }
 	d.runner.MeshPort = d.reactor.LocalAddress().Port()
 	d.bpfd.Link, d.bpfd.Network = d.link("bpfd"), d.assembly.Network
+	d.bpfd.Link.OnIdle = d.bpfd.Confirm
 	helperlink.Bind(d.bpfd.Link, "the cluster network", &d.bpfd)
 	d.gwd.Link, d.gwd.VIPs, d.bpfd.VIPs = d.link("gwd"), d.assembly.VIPs, d.assembly.VIPs
 	helperlink.Bind(d.gwd.Link, "VIPs", &d.gwd)

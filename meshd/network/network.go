@@ -38,7 +38,8 @@ const (
 
 // Config connects the controller to its driver.
 type Config struct {
-	// Configure hands the desired state to bpfd. If it is nil, the cell has no cluster network.
+	// Configure hands the desired state to bpfd. If it is nil, the cell has no cluster network. The driver calls
+	// Controller.Configured once that state is in effect.
 	Configure func(*bpfpb.Network)
 	// Publish hands the published ports to runnerd. It may be nil.
 	Publish func(Publication)
@@ -96,6 +97,7 @@ type Controller struct {
 	vips       []VIP
 	edges      []Edge
 	ports      portClaims
+	switches   switches
 
 	blockPort uint16
 
@@ -133,6 +135,7 @@ func (c *Controller) Reset() {
 	c.unsettled = map[string]struct{}{}
 	c.reaches = nil
 	c.ports = portClaims{}
+	c.switches = switches{}
 	c.peers, c.bySubnet, c.services, c.pending, c.table = nil, nil, nil, nil, nil
 	c.due, c.pollDue = clock.Never, clock.Never
 	c.changed()
@@ -151,8 +154,8 @@ func (c *Controller) KeyChanged(family schema.FamilyID, key []byte) {
 		if cell, ok := schema.WriterOf(key); ok && string(key) == schema.NetworkKey(cell) {
 			claim, err := schema.ParseCellNetwork(value)
 			put(c.claims, cell, claim, err == nil)
+			c.changed()
 		}
-		c.changed()
 	case schema.FamilyService:
 		c.viewRecord(strings.TrimPrefix(string(key), schema.PrefixService), value)
 		c.schedule()
@@ -321,6 +324,7 @@ func (c *Controller) update() {
 
 	c.publishPorts()
 	if c.own.Subnet != 0 {
+		c.noteSwitches()
 		c.config.Configure(c.networkMessage(self))
 	}
 }

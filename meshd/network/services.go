@@ -38,6 +38,7 @@ type instance struct {
 	cell    wire.CellID
 	slot    uint16
 	spec    *workload.Spec // the revision that it runs
+	digest  uint64
 	address uint32
 	ipv6    bool
 	rank    rank
@@ -193,7 +194,7 @@ func (c *Controller) instances(self wire.CellID, s *service) (list []instance) {
 
 		i := instance{
 			cell: e.Cell, slot: e.Slot, spec: cmp.Or(e.Spec, s.spec), address: clusternet.Number(e.Pod), ipv6: p.claim.IPv6,
-			rank: rankOf(e.State, p.observed.health),
+			rank: rankOf(e.State, p.observed.health), digest: e.Digest,
 		}
 
 		isRunning := e.State == schema.EndpointStarting || e.State == schema.EndpointUnready

@@ -193,10 +193,11 @@ func (o *Orchestrator) isOusted(view *workloadView, on wire.CellID, instance *sc
 }
 
 // standsBy reports whether an instance runs only in case its ready successor fails its probation. Clients then go to the
-// successor, so that it is tested with its full load and they do not alternate between two revisions.
+// successor, so that it is tested with its full load and they do not alternate between two revisions. That holds even if a later
+// update has overtaken the successor.
 func (v *workloadView) standsBy(on wire.CellID, instance *schema.EndpointInstance) bool {
 	for cell, other := range v.instancesOf(instance.Slot) {
-		isSuccessor := other.Digest == v.digest && other.Digest != instance.Digest && other.Generation > instance.Generation
+		isSuccessor := instance.Digest != v.digest && other.Digest != instance.Digest && other.Generation > instance.Generation
 		works := other.State == schema.EndpointReady && !other.Failed
 
 		// A successor on another cell could become unreachable while the instance is not.
@@ -205,6 +206,21 @@ func (v *workloadView) standsBy(on wire.CellID, instance *schema.EndpointInstanc
 		}
 	}
 
+	return false
+}
+
+// isReplaced returns the value of api.InstanceInfo.Replaced.
+func (v *workloadView) isReplaced(on wire.CellID, instance *schema.EndpointInstance) bool {
+	isLeaving := instance.State == schema.EndpointDraining || instance.State == schema.EndpointStopping
+	if !isLeaving || instance.Digest == v.digest {
+		return v.standsBy(on, instance)
+	}
+
+	for cell, other := range v.instancesOf(instance.Slot) {
+		if cell == on && other.State == schema.EndpointReady {
+			return true
+		}
+	}
 	return false
 }
 

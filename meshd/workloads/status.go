@@ -456,7 +456,7 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 		Cell: cell.String(), Slot: int(instance.Slot), State: api.InstanceState(instance.State.String()), Ports: instance.Ports,
 		Restarts: int(instance.Restarts), Stops: int(instance.Stops), Digest: hex64(instance.Digest), Reason: instance.Reason,
 		Placed: view.placed(cell, instance.Slot), Fetch: api.Fetch(instance.Fetch),
-		Finishing: instance.Finishing && instance.State == schema.EndpointDraining,
+		Finishing: instance.Finishing && instance.State == schema.EndpointDraining, Replaced: view.isReplaced(cell, instance),
 	}
 
 	if instance.Started != 0 {

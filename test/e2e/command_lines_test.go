@@ -105,7 +105,7 @@ var timedLines = []timedLine{
 
 	{name: "`up -d` with a change", routes: everyRoute, before: "echo APP=$RANDOM >>.env", run: "$c up -d"},
 	{name: "`up -d` with a changed database and client", routes: onHost, before: `printf 'DB=%s\nAPP=%s\n' $RANDOM $RANDOM >>.env`, run: "$c up -d"},
-	{name: "`up -d` with a change, old and new side by side", routes: onHost, before: "echo PROXY=$RANDOM >>.env", run: "$c up -d", isSlow: true},
+	{name: "`up -d` with a change, old and new side by side", routes: onHost, before: "$c up --wait; echo PROXY=$RANDOM >>.env", run: "$c up -d"},
 	{name: "`up --wait` with a change", routes: onHost, before: "echo APP=$RANDOM >>.env", run: "$c up --wait", isSlow: true, isExempt: true},
 }
 

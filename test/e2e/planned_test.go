@@ -163,8 +163,9 @@ func TestAnUploadOutlastsAnUpdateAndTheCommand(t *testing.T) {
 	}()
 
 	fmt.Fprint(upload, "first")
-	f.shell("VERSION=new colloid up -d; colloid ps", "draining")
-	f.shell("colloid network ingress; echo containers=$(colloid ps --format json | wc -l)", "1 finishing", "containers=1")
+	f.shell("VERSION=new colloid up -d")
+	f.until("colloid ps; colloid network ingress", "draining", "1 finishing")
+	f.shell("echo containers=$(colloid ps --format json | wc -l)", "containers=1")
 
 	time.Sleep(2 * workload.WithdrawalMax) // longer than a stop waits for a request
 	fmt.Fprint(upload, "last")

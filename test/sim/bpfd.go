@@ -19,6 +19,10 @@ type bpfd struct {
 	routes    []string
 	addresses []string
 
+	// delay is how long a configuration takes to be applied.
+	delay    time.Duration
+	messages int // so far; only the last one is acknowledged
+
 	isAbsent bool // from the next start of meshd, as on a host without root
 }
 
@@ -33,6 +37,23 @@ func (b *bpfd) start(n *Node) clusternetwork.Config {
 }
 
 func (b *bpfd) configure(n *bpfpb.Network) {
+	b.messages++
+	if b.delay == 0 {
+		b.apply(n)
+		b.node.assembly.Network.Configured()
+		return
+	}
+
+	number := b.messages
+	b.node.world.After(b.delay, func() {
+		b.apply(n)
+		if number == b.messages {
+			b.event((*clusternetwork.Controller).Configured)
+		}
+	})
+}
+
+func (b *bpfd) apply(n *bpfpb.Network) {
 	if n.Subnet != b.applied.GetSubnet() {
 		b.node.world.After(time.Millisecond, func() {
 			b.report()

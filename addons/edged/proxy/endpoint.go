@@ -175,6 +175,13 @@ func (e *endpoint) state() string {
 	return api.EndpointEjected
 }
 
+func (e *endpoint) desiredState() string {
+	e.mutex.Lock()
+	defer e.mutex.Unlock()
+
+	return e.desired.State
+}
+
 // isBusy reports whether the instance has open requests other than streams.
 func (e *endpoint) isBusy() bool { return e.active.Load() > 0 || e.bodies.Load() > 0 }
 

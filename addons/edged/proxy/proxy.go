@@ -51,6 +51,7 @@ type Proxy struct {
 	sites     atomic.Pointer[sites]
 	endpoints map[endpointKey]*endpoint
 	stopping  []*endpoint       // see Withdraw
+	changed   []*endpoint       // see Settle
 	owners    map[string]*owner // by workload
 	lobby     lobby
 	timing    timing

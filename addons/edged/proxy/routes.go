@@ -66,7 +66,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 	next, endpoints := table{}, map[endpointKey]*endpoint{}
 	restarts := map[[2]string]uint16{} // by workload and ID
 	now := time.Now()
-	p.stopping = nil
+	p.stopping, p.changed = nil, nil
 	p.setOwners(routes)
 
 	var probes []func() // a probe may need another of the new routes
@@ -90,6 +90,9 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 			restarts[[2]string{key.workload, key.id}] = e.Restarts
 			if p.endpoints[key] == nil {
 				p.endpoints[key] = newEndpoint(key, &p.timing)
+			}
+			if p.endpoints[key].desiredState() != e.State {
+				p.changed = append(p.changed, p.endpoints[key])
 			}
 			if isAwaited := p.endpoints[key].setDesired(e); isAwaited {
 				p.stopping = append(p.stopping, p.endpoints[key])
@@ -167,6 +170,22 @@ func (p *Proxy) Withdraw() (hasWithdrawn bool) {
 	}
 
 	return false
+}
+
+// firstProbeWait is how long Settle waits. An instance that takes longer to accept a connection is left to a later report.
+const firstProbeWait = 100 * time.Millisecond
+
+// Settle reports whether the last SetRoutes has changed the state of an instance, and waits briefly for the probes of such instances.
+// A command that has updated a service waits for the next Report.
+func (p *Proxy) Settle() (hasChanged bool) {
+	changed := p.changed
+	p.changed = nil
+
+	isUnprobed := func(e *endpoint) bool { return e.rank.Load() == unprobed }
+	for began := time.Now(); slices.ContainsFunc(changed, isUnprobed) && time.Since(began) < firstProbeWait; {
+		time.Sleep(time.Millisecond)
+	}
+	return len(changed) > 0
 }
 
 func (p *Proxy) setOwners(routes []api.Route) {

@@ -32,9 +32,9 @@ var shownFields = map[string]string{
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
 		"WasGood Stopped Release Restoring FromDocker VolumeGroup EveryCell RouteProblem HeldRequests ClosesPorts " +
-		"HasHealthCheck UnhealthyAfterSeconds",
+		"Switched HasHealthCheck UnhealthyAfterSeconds",
 	"api.InstanceInfo": "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo " +
-		"Started Deadline Finishing Fetch",
+		"Started Deadline Replaced Finishing Fetch",
 	"api.Fetch":          "Bytes Total Work",
 	"api.ConflictInfo":   "Key Digest Values",
 	"api.Explanation":    "Key State Reason Notes Ranking Denials Admission Runs",

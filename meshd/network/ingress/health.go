@@ -13,6 +13,8 @@ import (
 
 // statusPage adds what the edges observe to the workloads on a page.
 func (c *Controller) statusPage(status *api.Status, after string) {
+	c.markSwitched(status.Workloads)
+
 	overview := status
 	if after != "" {
 		overview = new(api.Status) // only the first page has the routes

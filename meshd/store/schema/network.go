@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"strings"
 
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/mesh/wire"
@@ -17,6 +18,15 @@ const (
 
 // NetworkKey names a cell's CellNetwork record.
 func NetworkKey(cell wire.CellID) string { return PrefixNetwork + cell.String() + ".tunnel" }
+
+// SwitchedKey names a cell's list of the services whose new connections it sends only to the desired revision, although another
+// revision still runs. The value is a sequence of tags, each a keyed hash of a service's name and that revision's digest.
+func SwitchedKey(cell wire.CellID) string { return PrefixNetwork + cell.String() + switchedSuffix }
+
+const switchedSuffix = ".switched"
+
+// SwitchedTagSize is the size of a tag in the value of a SwitchedKey.
+const SwitchedTagSize = 8
 
 // NetworkRoutesMax bounds CellNetwork.Routes.
 const NetworkRoutesMax = 32
@@ -117,7 +127,11 @@ func ParseCellNetwork(value []byte) (CellNetwork, error) {
 	return n, nil
 }
 
-func describeNetwork(_ string, value []byte) string {
+func describeNetwork(key string, value []byte) string {
+	if strings.HasSuffix(key, switchedSuffix) {
+		return fmt.Sprintf("services that have switched to a new version: %d", len(value)/SwitchedTagSize)
+	}
+
 	n, err := ParseCellNetwork(value)
 	if err != nil {
 		return err.Error()

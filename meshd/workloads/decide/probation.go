@@ -39,8 +39,37 @@ func (p *pass) findTentative(r *replica) {
 
 		// Until the failure has stalled the update, a new successor would follow at once.
 		hasFailed := x.Failed && p.Stalled
-		x.withdrawn = hasFailed || !p.isDesired(x.Digest) || x.penalty == mustLeave
+		isObsolete := !p.isDesired(x.Digest) && !p.keepsTraffic(r, x)
+		x.withdrawn = hasFailed || isObsolete || x.penalty == mustLeave
 	}
+}
+
+// keepsTraffic reports whether a successor on probation, which a later revision has overtaken, serves until that one is ready.
+// Its clients would otherwise return to the predecessor meanwhile, and get the answers of a version that they have left behind.
+func (p *pass) keepsTraffic(r *replica, x *member) bool {
+	works := func(y *member) bool { return y.serving() && !y.Failed && y.cell.Trusted }
+	isRolledBack := r.isCurrent(p.Desired.Digest)
+	if isRolledBack || x.Replaces || !works(x) {
+		return false
+	}
+
+	return !r.has(func(y *member) bool { return p.isDesired(y.Digest) && works(y) })
+}
+
+// mustAwaitRoom reports whether a successor, which may be nil, lacks its place beside the replica only until the previous update
+// has ended. Starting it now would interrupt the replica, or move it to another cell.
+func (p *pass) mustAwaitRoom(r *replica, successor *choice) bool {
+	stopsFirst := p.exclusive() || p.Policy.Update.StopFirst
+	fitsBeside := successor != nil && !successor.replaces && r.isOn(successor.cell)
+	if stopsFirst || fitsBeside || r.best(r.current.Digest) == nil {
+		return false
+	}
+
+	// Either such an instance leaves, or it passes its probation and the current one does.
+	return r.has(func(x *member) bool {
+		isThirdRevision := !r.isCurrent(x.Digest) && !p.isDesired(x.Digest)
+		return isThirdRevision && !x.Replaces && x.cell.Trusted
+	})
 }
 
 // standsIn reports whether the instance is on probation in the place of its predecessor, which had to stop.

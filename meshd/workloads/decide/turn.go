@@ -132,7 +132,8 @@ func (p *pass) offerTurn(r *replica) (usesTurn bool) {
 	// A failing replica gets the desired revision instead of a restore, so the two must not compete for room.
 	p.spread.cancel(r.restore)
 	successor := p.choose(r, p.Desired, mustLeave)
-	if successor != nil && p.mayChange() && !p.Stalled {
+	r.awaitsRoom = p.mustAwaitRoom(r, successor)
+	if successor != nil && !r.awaitsRoom && p.mayChange() && !p.Stalled {
 		r.turn = true
 		r.successor = successor
 		r.restore = nil
@@ -146,7 +147,7 @@ func (p *pass) offerTurn(r *replica) (usesTurn bool) {
 	// There is no successor for now, so the restore stands.
 	p.spread.cancel(successor)
 	p.spread.expect(r, r.restore)
-	if r.has((*member).stopping) {
+	if r.awaitsRoom || r.has((*member).stopping) {
 		return true // that instance may be all that is in the way
 	}
 	if successor == nil && p.blamesRevision(r, x) {

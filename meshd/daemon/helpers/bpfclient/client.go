@@ -29,6 +29,15 @@ type Client struct {
 func (c *Client) Configure(n *bpfpb.Network) {
 	c.desired, _ = proto.Marshal(n) // its strings are ASCII
 	c.Retry()
+	c.Confirm() // bpfd may have this state already
+}
+
+// Confirm tells the network controller if bpfd has applied the desired state.
+func (c *Client) Confirm() {
+	isSent := len(c.desired) > 0 && c.offset == len(c.current) && bytes.Equal(c.current, c.desired)
+	if isSent && c.Link.IsIdle() {
+		c.Network.Configured()
+	}
 }
 
 // Connected implements helperlink.Client.

@@ -65,6 +65,8 @@ type Loop interface {
 type Link struct {
 	// OnRestart, if set, is called when the helper announces a restart. It calls proceed when the helper may exit.
 	OnRestart func(proceed func())
+	// OnIdle, if set, is called after each event that leaves no command unacknowledged.
+	OnIdle func()
 
 	name   string
 	loop   Loop
@@ -114,6 +116,9 @@ func Bind[E Event](l *Link, feature string, client Client[E]) {
 		l.acknowledged(event.GetAcknowledged())
 		if !empty {
 			l.loop.Do(func() { err = client.Event(event) })
+		}
+		if l.OnIdle != nil && l.IsIdle() {
+			l.loop.Do(l.OnIdle)
 		}
 
 		return err
@@ -253,6 +258,9 @@ func (l *Link) Report() {
 
 // Connected reports whether the helper is connected.
 func (l *Link) Connected() bool { return l.ring != nil }
+
+// IsIdle reports whether the helper is connected, and has carried out all commands.
+func (l *Link) IsIdle() bool { return l.ring != nil && !l.waiting }
 
 // Steady reports whether the helper is connected and has not announced a restart.
 func (l *Link) Steady() bool { return l.ring != nil && l.ring != l.exiting }
