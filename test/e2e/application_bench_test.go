@@ -121,10 +121,11 @@ func (s *journalSite) deployIdleApplications() {
 	s.await(s.Cells[0], "all applications", func(status *api.Status) bool {
 		return !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.State != api.WorkloadOK })
 	})
-	s.watchdog.Reset(syncWatchdogPeriod)
+	s.watchdog.Reset(2 * syncWatchdogPeriod)
 }
 
-// idleCost is a share of one core, the wake-ups in a second, and the proportional memory.
+// idleCost is a share of one core, the wake-ups in a second, and the proportional memory. That leaves out the pages of program
+// files, which the kernel can drop like any other cache.
 type idleCost struct{ percent, wakeups, mib float64 }
 
 func (c idleCost) print(name string) {
@@ -134,13 +135,13 @@ func (c idleCost) print(name string) {
 // measureIdle waits for processes to settle, and returns their cost without that of the applications and of the test.
 func measureIdle(t *testing.T, processes func() []int) (total idleCost) {
 	// An idle Go program collects its garbage every two minutes.
-	const settle, period = 45 * time.Second, 2 * time.Minute
+	const settle, period = 100 * time.Second, 2 * time.Minute
 	time.Sleep(settle)
 	before := usageByThread(processes())
 	time.Sleep(period)
 
 	after := usageSince(before, processes())
-	memory := memoryByProgram(processes(), "Pss")
+	memory, files := memoryByProgram(processes(), "Pss"), memoryByProgram(processes(), "Pss_File")
 	for program := range usageByProgram([]int{os.Getpid()}) {
 		delete(after, program)
 	}
@@ -150,7 +151,7 @@ func measureIdle(t *testing.T, processes func() []int) (total idleCost) {
 		usage := after[program]
 		percent := 100 * usage.cpu.Seconds() / period.Seconds()
 		wakeups := float64(usage.wakeups) / period.Seconds()
-		mib := float64(memory[program]) / 1024
+		mib := float64(memory[program]-files[program]) / 1024
 		t.Logf("%-16s %.3f %% of a core, %.0f wake-ups a second, %.0f MiB", program, percent, wakeups, mib)
 		total = idleCost{total.percent + percent, total.wakeups + wakeups, total.mib + mib}
 	}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"crypto/rand"
-	"encoding/json"
 	"flag"
 	"fmt"
 	"os"
@@ -65,10 +64,8 @@ func (b *bench) syncBackup() {
 			read = b.ioCounter("blockd", "rchar") - device
 		}))
 
-		var backups []api.Backup
-		check(json.Unmarshal([]byte(b.colloid("backups ls -o json")), &backups))
 		b.results.add("sync_backup_blockd_read_mib", read)
-		b.results.add("sync_backup_difference_mib", float64(backups[0].Volumes[0].Added)/(1<<20))
+		b.results.add("sync_backup_difference_mib", float64(b.newestBackup().Volumes[0].Added)/(1<<20))
 		b.results.add("sync_backup_uploaded_mib", b.sizeOf(destination)-stored)
 	}
 }
