@@ -14,10 +14,12 @@ import (
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/bpfd/wgworker"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/idle"
 )
 
 func main() {
 	wgworker.RunIfWorker()
+	idle.KeepHeapSmall()
 	var device int
 	helper.Main("bpfd", helper.Commanded, func(flags *flag.FlagSet) {
 		flags.IntVar(&device, "device-fd", -1, "`descriptor` of /dev/net/tun, for hosts where only root may open it")

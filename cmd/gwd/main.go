@@ -7,9 +7,11 @@ import (
 	"colloid.net/gwd"
 	"colloid.net/gwd/policy"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/idle"
 )
 
 func main() {
+	idle.KeepHeapSmall()
 	helper.Main("gwd", helper.Commanded, nil, policy.Parse, func(ctx context.Context, p *helper.Process) error {
 		d := gwd.New(p)
 		p.Release = d.Release

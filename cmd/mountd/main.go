@@ -7,12 +7,14 @@ import (
 	"os"
 
 	"colloid.net/internal/helper"
+	"colloid.net/internal/idle"
 	"colloid.net/volumed/mountd"
 )
 
 func main() {
 	mountd.RunChild(os.Args[1:])
 
+	idle.KeepHeapSmall()
 	helper.Main("mountd", helper.Standalone, nil, mountd.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
 		// The holders keep the mounts, so a restart needs no preparation.
 		ctx, stop := context.WithCancel(ctx)

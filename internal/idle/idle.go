@@ -1,8 +1,9 @@
-// Package idle keeps daemons that have nothing to do from waking their host often.
+// Package idle keeps daemons that have nothing to do from waking their host often, and from taking its memory.
 package idle
 
 import (
 	"runtime"
+	"runtime/debug"
 	"syscall"
 	"time"
 
@@ -33,6 +34,9 @@ func WithNormalTimers(start func()) {
 	start()
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(previous), 0, 0, 0)
 }
+
+// KeepHeapSmall is for a daemon that moves no bulk data. By default, Go lets garbage take 4 MiB however little a program keeps.
+func KeepHeapSmall() { debug.SetGCPercent(25) }
 
 // Until returns the time until the next multiple of period since the host's boot. Polls that wait for that long share their wake-ups.
 func Until(period time.Duration) time.Duration {

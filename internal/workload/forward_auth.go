@@ -69,7 +69,7 @@ func (s *Spec) DeclaresPort(number uint16) bool {
 func isIdentityHeaderList(list string) bool {
 	for name := range strings.SplitSeq(strings.ToLower(list), ",") {
 		isReserved := name == "host" || name == "cookie" || slices.Contains(framingHeaders, name)
-		if isReserved || !headerName.MatchString(name) {
+		if isReserved || !headerName().MatchString(name) {
 			return false
 		}
 	}

@@ -3,7 +3,6 @@ package workload
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/robfig/cron/v3"
 
+	"colloid.net/internal/lazy"
 	"colloid.net/internal/workload/syntax"
 )
 
@@ -143,7 +143,7 @@ func (s *Spec) location() *time.Location {
 	if cached, ok := locations.Load(s.TimeZone); ok {
 		return cached.(*time.Location)
 	}
-	if !zoneName.MatchString(s.TimeZone) || s.TimeZone == "Local" {
+	if !zoneName().MatchString(s.TimeZone) || s.TimeZone == "Local" {
 		return nil
 	}
 
@@ -157,7 +157,7 @@ func (s *Spec) location() *time.Location {
 }
 
 // zoneName matches the empty string and the names in the tz database, but no other path to its files.
-var zoneName = regexp.MustCompile(`^([A-Z][\w+-]{0,31}(/[A-Z][\w+-]{0,31}){0,2})?$`)
+var zoneName = lazy.Regexp(`^([A-Z][\w+-]{0,31}(/[A-Z][\w+-]{0,31}){0,2})?$`)
 
 // ClientDigest returns the value of Spec.Client for a secret token.
 func ClientDigest(token string) string {

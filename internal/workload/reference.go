@@ -5,20 +5,22 @@ import (
 	"net/netip"
 	"regexp"
 	"strings"
+
+	"colloid.net/internal/lazy"
 )
 
 // Components of an image reference.
 var (
 	registryName  = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)
 	referenceName = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*$`)
-	referenceTag  = regexp.MustCompile(`^[a-zA-Z0-9_.-]{1,128}$`)
+	referenceTag  = lazy.Regexp(`^[a-zA-Z0-9_.-]{1,128}$`)
 )
 
 // validReference reports whether reference is [HOST[:PORT]/]NAME[:TAG], an image reference without a digest.
 func validReference(reference string) bool {
 	// A colon before a slash introduces the port of the host, not a tag.
 	if repository, tag, found := strings.CutLast(reference, ":"); found && !strings.Contains(tag, "/") {
-		if !referenceTag.MatchString(tag) {
+		if !referenceTag().MatchString(tag) {
 			return false
 		}
 		reference = repository

@@ -4,9 +4,10 @@ import (
 	"errors"
 	"net/netip"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/lazy"
 )
 
 // RouteRule is an option of an ingress line that tells the edges how to treat the route's requests.
@@ -54,9 +55,9 @@ var (
 	ruleNames = []string{
 		RuleRedirect, RuleStrip, RuleAllow, RuleAuth, RuleForwardAuth, RuleAuthHeaders, RuleAffinity, RuleMaintenance, RuleProbe,
 	}
-	headerName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9-]{0,63}$`)
+	headerName = lazy.Regexp(`^[A-Za-z][A-Za-z0-9-]{0,63}$`)
 	// The cost is at most 12, because any client can make an edge compute a hash.
-	credential = regexp.MustCompile(`^[^:,\s]{1,64}:\$2[aby]\$(0[4-9]|1[0-2])\$[./A-Za-z0-9]{53}$`)
+	credential = lazy.Regexp(`^[^:,\s]{1,64}:\$2[aby]\$(0[4-9]|1[0-2])\$[./A-Za-z0-9]{53}$`)
 	// framingHeaders describe the connection or the encoding of the body, which the edge must control.
 	framingHeaders = []string{"connection", "content-length", "content-encoding", "transfer-encoding", "upgrade", "trailer"}
 )
@@ -72,7 +73,7 @@ func (r RouteRule) Check() error {
 		return errors.New("expected one line of at most 1024 bytes")
 	}
 	if name, isHeader := strings.CutPrefix(r.Name, RuleHeader); isHeader {
-		isValid := headerName.MatchString(name) && !slices.Contains(framingHeaders, strings.ToLower(name))
+		isValid := headerName().MatchString(name) && !slices.Contains(framingHeaders, strings.ToLower(name))
 		return expectRule(isValid, "the name of a response header that does not describe the connection or the body's encoding")
 	}
 
@@ -85,7 +86,7 @@ func (r RouteRule) Check() error {
 		_, err := ParseAllowList(r.Value)
 		return expectRule(err == nil, "addresses or prefixes separated by commas, such as 10.0.0.0/8,2001:db8::1, or workload=NAME for a tunnel")
 	case RuleAuth:
-		isInvalid := func(entry string) bool { return !credential.MatchString(entry) }
+		isInvalid := func(entry string) bool { return !credential().MatchString(entry) }
 		return expectRule(!slices.ContainsFunc(strings.Split(r.Value, ","), isInvalid),
 			"USER:HASH as printed by `htpasswd -nB USER`, with a cost of at most 12; separate users by commas")
 	case RuleForwardAuth:

@@ -12,7 +12,7 @@ const module = "colloid.net/"
 // import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
 	{"internal/imagearchive", "internal/dotdigest"},
-	{"internal/cmdline", "internal/movejournal", "internal/sizetext", "internal/timetext", "internal/idle", "internal/ballast"},
+	{"internal/cmdline", "internal/movejournal", "internal/sizetext", "internal/timetext", "internal/idle", "internal/ballast", "internal/lazy"},
 	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh"},
 	{"internal/background", "internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare", "internal/ratelog"},
 	{"internal/audit", "internal/service", "internal/machineid", "internal/pressure"},
@@ -175,7 +175,7 @@ var forbidden = []struct {
 	{
 		from:   []string{"internal/workload"},
 		to:     []string{"ipc", "internal"},
-		except: []string{"internal/workload", "internal/sizetext", "internal/timetext"},
+		except: []string{"internal/workload", "internal/sizetext", "internal/timetext", "internal/lazy"},
 		reason: "the CLI, meshd and the helpers share it",
 	},
 	{

@@ -23,6 +23,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"colloid.net/internal/lazy"
 )
 
 // Destination is a host to log in to.
@@ -68,7 +70,7 @@ func (d Destination) command(moreOptions, words []string) (*exec.Cmd, error) {
 
 // namePattern matches user and host names. It excludes a leading "-", which ssh would take for an option, and
 // everything that a shell would expand in a ProxyCommand (CVE-2023-51385).
-var namePattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}$`)
+var namePattern = lazy.Regexp(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}$`)
 
 // ParseDestination parses [ssh://][USER@]HOST[:PORT]. An IPv6 address needs brackets if a port follows.
 func ParseDestination(text string) (Destination, error) {
@@ -76,7 +78,7 @@ func ParseDestination(text string) (Destination, error) {
 	var d Destination
 	rest := strings.TrimPrefix(text, "ssh://")
 	if user, host, found := strings.Cut(rest, "@"); found {
-		if !namePattern.MatchString(user) {
+		if !namePattern().MatchString(user) {
 			return Destination{}, invalid
 		}
 		d.User = user
@@ -96,7 +98,7 @@ func ParseDestination(text string) (Destination, error) {
 
 	address, err := netip.ParseAddr(d.Host)
 	isAddress := err == nil && address.Zone() == ""
-	if !isAddress && !namePattern.MatchString(d.Host) {
+	if !isAddress && !namePattern().MatchString(d.Host) {
 		return Destination{}, invalid
 	}
 

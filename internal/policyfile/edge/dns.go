@@ -5,11 +5,11 @@ import (
 	"errors"
 	"net"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"colloid.net/internal/lazy"
 	"colloid.net/internal/policyfile/keyword"
 )
 
@@ -70,12 +70,12 @@ func (d *DNS) setProvider(words []string) error {
 	return keyword.Expect(!slices.Contains(words, ""), providerUsage)
 }
 
-var zoneName = regexp.MustCompile(`^[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$`)
+var zoneName = lazy.Regexp(`^[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$`)
 
 func (d *DNS) setZones(words []string) error {
 	for _, word := range words {
 		zone := strings.ToLower(strings.TrimSuffix(word, "."))
-		if !zoneName.MatchString(zone) {
+		if !zoneName().MatchString(zone) {
 			return errors.New("expected names of DNS zones, such as example.com")
 		}
 		d.Zones = append(d.Zones, zone)

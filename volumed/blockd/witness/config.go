@@ -12,9 +12,9 @@ import (
 	"errors"
 	"net"
 	"net/url"
-	"regexp"
 	"strings"
 
+	"colloid.net/internal/lazy"
 	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/keytls"
@@ -28,9 +28,9 @@ const PortDefault = "12424"
 const bucketPrefix = "s3:"
 
 var (
-	tokenPattern  = regexp.MustCompile(`^[A-Z2-7]{26,64}$`) // see crypto/rand.Text
-	regionPattern = regexp.MustCompile(`^[\w-]{1,64}$`)
-	urlPattern    = regexp.MustCompile(`^(s3:https?|https)://[\w.:\[\]-]{1,200}(/\w[\w.-]{0,99}){0,8}$`)
+	tokenPattern  = lazy.Regexp(`^[A-Z2-7]{26,64}$`) // see crypto/rand.Text
+	regionPattern = lazy.Regexp(`^[\w-]{1,64}$`)
+	urlPattern    = lazy.Regexp(`^(s3:https?|https)://[\w.:\[\]-]{1,200}(/\w[\w.-]{0,99}){0,8}$`)
 )
 
 // Config is the address of a witness, with its credentials. The zero value stands for no witness.
@@ -55,10 +55,10 @@ func (c *Config) Set(s *syntax.Statement) error {
 
 	keywords := keyword.Table{Secret: true}
 	if c.isBucket() {
-		keywords.Text("s3_region", &c.Region, regionPattern.MatchString, "a region such as eu-central-1")
+		keywords.Text("s3_region", &c.Region, regionPattern().MatchString, "a region such as eu-central-1")
 		keywords.Words("s3_key", c.setKey)
 	} else {
-		keywords.Text("token", &c.Token, tokenPattern.MatchString, "the content of "+DirectoryDefault+"/token on the witness")
+		keywords.Text("token", &c.Token, tokenPattern().MatchString, "the content of "+DirectoryDefault+"/token on the witness")
 	}
 	if err := keywords.Apply(s.Body).Err(); err != nil {
 		return err
@@ -70,7 +70,7 @@ func (c *Config) Set(s *syntax.Statement) error {
 func (c *Config) setURL(text string) error {
 	c.URL = text
 	address, err := url.Parse(c.endpoint())
-	isValid := err == nil && urlPattern.MatchString(text) && address.Hostname() != ""
+	isValid := err == nil && urlPattern().MatchString(text) && address.Hostname() != ""
 	if !isValid || (address.Path != "") != c.isBucket() {
 		return errors.New("expected https://HOST[:PORT] for Colloid's server, or s3:https://HOST/BUCKET[/PREFIX]")
 	}

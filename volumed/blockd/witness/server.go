@@ -94,7 +94,7 @@ func tokenIn(directory string) (string, error) {
 	path := filepath.Join(directory, "token")
 	text, err := os.ReadFile(path)
 	token := strings.TrimSpace(string(text))
-	if err == nil && !tokenPattern.MatchString(token) {
+	if err == nil && !tokenPattern().MatchString(token) {
 		err = fmt.Errorf("%s is damaged\n  Delete the file to get a new token.", path)
 	}
 	return token, err
