@@ -129,16 +129,16 @@ type fileReader struct {
 
 func openFile(ctx context.Context, from storage, e *entry, file string) *fileReader {
 	ctx, cancel := context.WithCancel(ctx)
-	output, feed := io.Pipe()
+	output := newQueue()
 	exited := make(chan struct{})
 	go func() {
 		defer close(exited)
-		feed.CloseWithError(from.dump(ctx, e.snapshots[file], file, feed))
+		output.finish(from.dump(ctx, e.snapshots[file], file, output))
 	}()
 
 	return &fileReader{output, func() {
 		cancel()
-		output.Close()
+		output.abandon()
 		<-exited
 	}}
 }

@@ -187,7 +187,7 @@ func (c *checkpointer) reuse(stored manifest, changed blocks.Set) error {
 
 func (c *checkpointer) savePart(ctx context.Context, offsets []int64) error {
 	id := newID()
-	write := func(_ context.Context, to io.Writer) error {
+	produce := func(to io.Writer) error {
 		archive := tar.NewWriter(to)
 		data := make([]byte, blocks.SegmentSize)
 		for _, offset := range offsets {
@@ -206,6 +206,7 @@ func (c *checkpointer) savePart(ctx context.Context, offsets []int64) error {
 		return nil
 	}
 
+	write := func(_ context.Context, to io.Writer) error { return writeAhead(to, produce) }
 	added, err := pacedStorage{c.storage, c.pace}.save(ctx, c.cluster, segmentsFile, []string{tagBackup + id}, write)
 	c.volume.Added += added
 	return err

@@ -66,7 +66,7 @@ func (u *unit) acceptOne(ctx context.Context) error {
 		close(answers)
 	}()
 
-	reply := watchProgress(frameWriter{stream}, cancel)
+	reply := watchProgress(&frameWriter{to: stream}, cancel)
 	defer reply.timer.Stop()
 
 	last := api.AppendReply(nil, nil)
@@ -128,11 +128,15 @@ type duplex struct {
 }
 
 // frameWriter writes the payload of a reply.
-type frameWriter struct{ to io.Writer }
+type frameWriter struct {
+	to    io.Writer
+	frame []byte
+}
 
-func (w frameWriter) Write(p []byte) (int, error) {
+func (w *frameWriter) Write(p []byte) (int, error) {
 	for piece := range slices.Chunk(p, api.ReplyChunkMax) {
-		if err := api.WriteFrame(w.to, byte(api.OK), piece); err != nil {
+		w.frame = api.AppendFrame(w.frame[:0], byte(api.OK), piece)
+		if _, err := w.to.Write(w.frame); err != nil {
 			return 0, err
 		}
 	}

@@ -67,10 +67,21 @@ func withdraw(cell source, directory string) bool {
 	return err == nil || absent != nil
 }
 
-func sleep(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) { sleepUnless(ctx, d, nil) }
+
+// sleepUnless ends early at a signal.
+func sleepUnless(ctx context.Context, d time.Duration, signalled <-chan struct{}) {
 	select {
 	case <-ctx.Done():
+	case <-signalled:
 	case <-time.After(d):
+	}
+}
+
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
 }
 
@@ -83,8 +94,10 @@ type unit struct {
 	uploader      uploader
 	shared        sharedFiles
 	isMaintaining atomic.Bool
-	acceptMutex   sync.Mutex // see awaitRequest
-	listMutex     sync.Mutex // allows one listing at a time, and guards lastStall
+	wantsTurn     chan struct{} // signalled to report at once
+	hasReported   chan struct{} // signalled after each report
+	acceptMutex   sync.Mutex    // see awaitRequest
+	listMutex     sync.Mutex    // allows one listing at a time, and guards lastStall
 	lastStall     stall
 	verifyMutex   sync.Mutex // allows one api.BackupVerify at a time
 
@@ -116,7 +129,7 @@ type result struct {
 func newUnit(cell source, policy Policy, directory string) *unit {
 	u := &unit{
 		source: cell, repository: &repository{policy: policy, directory: directory}, requests: make(chan order),
-		schedule: schedule{policy: policy}, state: api.BackupIdle,
+		schedule: schedule{policy: policy}, state: api.BackupIdle, wantsTurn: make(chan struct{}, 1), hasReported: make(chan struct{}, 1),
 	}
 
 	text, err := os.ReadFile(filepath.Join(directory, memoryFile))
@@ -187,7 +200,8 @@ func (u *unit) run(ctx context.Context, file *policyfile.File[Policy]) {
 		u.update(func(s *schedule, now time.Time) { s.setPolicy(file.Policy(), now) })
 		u.shared.expire(sharedLifetime)
 		u.report(file.Err())
-		sleep(ctx, reportInterval)
+		signal(u.hasReported)
+		sleepUnless(ctx, reportInterval, u.wantsTurn)
 		file.Refresh()
 	}
 }
@@ -324,6 +338,7 @@ func (u *unit) takeTurn(ctx context.Context, isScheduledBackup bool) (hasTurn bo
 	}
 
 	u.setState(api.BackupWaiting)
+	signal(u.wantsTurn)
 	began := time.Now()
 	isOver := func(s *schedule, now time.Time) bool {
 		hasTurn = u.isGranted
@@ -331,7 +346,7 @@ func (u *unit) takeTurn(ctx context.Context, isScheduledBackup bool) (hasTurn bo
 	}
 
 	for ctx.Err() == nil && !u.holds(isOver) {
-		sleep(ctx, reportInterval/5)
+		sleepUnless(ctx, reportInterval, u.hasReported)
 	}
 
 	u.update(func(s *schedule, now time.Time) { s.noteTurn(hasTurn, now) })

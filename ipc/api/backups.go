@@ -331,7 +331,8 @@ var ErrNoBackupUnit = errors.New("no connection to the backup unit, which may ha
 // replyReader reads the payload of a reply while its frames arrive.
 type replyReader struct {
 	stream io.ReadCloser
-	rest   []byte
+	buffer []byte
+	rest   []byte // the unread part of buffer
 	err    error
 }
 
@@ -345,7 +346,8 @@ func (r *replyReader) Read(p []byte) (int, error) {
 }
 
 func (r *replyReader) next() ([]byte, error) {
-	status, payload, err := ReadFrame(r.stream, ReplyChunkMax, nil)
+	status, payload, err := ReadFrame(r.stream, ReplyChunkMax, r.buffer)
+	r.buffer = payload
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF): // this must not pass for the end of the reply
 		return nil, errors.New("the backup unit closed the connection")

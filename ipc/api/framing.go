@@ -72,7 +72,7 @@ func readPayload(r io.Reader, header [FrameHeaderSize]byte, payloadMax int, buff
 	payload := buffer[:0]
 	for len(payload) < length {
 		const step = 16 << 10
-		want := min(length-len(payload), step)
+		want := min(length-len(payload), max(step, cap(payload)-len(payload)))
 		if spare := cap(payload) - len(payload); spare < want {
 			payload = append(payload, make([]byte, want)...)[:len(payload)]
 		}

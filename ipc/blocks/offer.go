@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 
 	"colloid.net/ipc/volumepb"
 )
@@ -98,5 +99,12 @@ func SumExcept(segment, excluded []byte) [sha256.Size]byte {
 			clear(segment[offset:][:Size])
 		}
 	}
+
+	// All segments of a new volume are empty.
+	if len(segment) == SegmentSize && bytes.Count(segment, []byte{0}) == SegmentSize {
+		return emptySum()
+	}
 	return sha256.Sum256(segment)
 }
+
+var emptySum = sync.OnceValue(func() [sha256.Size]byte { return sha256.Sum256(make([]byte, SegmentSize)) })

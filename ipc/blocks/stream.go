@@ -11,8 +11,6 @@ import (
 	"io"
 	"slices"
 
-	"google.golang.org/protobuf/encoding/protodelim"
-
 	"colloid.net/ipc/volumepb"
 )
 
@@ -65,7 +63,7 @@ func (w *Writer) Put(offset int64, data []byte) error {
 		record := &volumepb.Blocks{Offset: run.Offset}
 		for record.Data = range slices.Chunk(run.In(data, offset), recordMax) {
 			w.checksum.add(record.Offset, record.Data)
-			if _, err := protodelim.MarshalTo(w.output, record); err != nil {
+			if err := volumepb.WriteDelimited(w.output, record); err != nil {
 				return fmt.Errorf("send blocks: %w", err)
 			}
 			record.Offset += recordMax
@@ -87,7 +85,7 @@ func (w *Writer) Finish() error { return w.send(&volumepb.Blocks{Checksum: w.che
 func (w *Writer) Abandon(fallback string) error { return w.send(&volumepb.Blocks{Fallback: fallback}) }
 
 func (w *Writer) send(record *volumepb.Blocks) error {
-	if _, err := protodelim.MarshalTo(w.output, record); err != nil {
+	if err := volumepb.WriteDelimited(w.output, record); err != nil {
 		return fmt.Errorf("send a record of the disk image: %w", err)
 	}
 	return w.output.Flush()
@@ -109,7 +107,7 @@ type Receiver struct {
 	Size int64 // of the image
 	// Present has the data that need not be sent again.
 	Present io.ReaderAt
-	// Put takes the blocks that arrive.
+	// Put takes the blocks that arrive. It must not keep data.
 	Put func(offset int64, data []byte) error
 	// Skip may be nil. It is told the number of bytes whenever Present has a segment of the image.
 	Skip func(bytes int64)
@@ -128,9 +126,9 @@ func (r Receiver) Read(sender io.ReadWriter) (Set, error) {
 	r.covered = Set{}
 	r.checksum = newChecksum(r.Size)
 
+	var data []byte
 	for damage := (&DamageError{}); ; {
-		record := &volumepb.Blocks{}
-		err := volumepb.ReadDelimited(input, 2*recordMax, record)
+		record, err := volumepb.ReadBlocks(input, 2*recordMax, &data)
 		place := Range{record.Offset, int64(len(record.Data))}
 		loss := Range{record.Offset, record.Lost}
 

@@ -37,7 +37,10 @@ func NewConn(stream io.ReadWriter) *Conn {
 var sendBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // Send writes one message.
-func (c *Conn) Send(m proto.Message) error {
+func (c *Conn) Send(m proto.Message) error { return WriteDelimited(c.w, m) }
+
+// WriteDelimited writes a length-prefixed message with a single call.
+func WriteDelimited(w io.Writer, m proto.Message) error {
 	buffer := sendBuffers.Get().(*[]byte)
 	defer sendBuffers.Put(buffer)
 
@@ -48,7 +51,7 @@ func (c *Conn) Send(m proto.Message) error {
 	}
 
 	*buffer = encoded
-	_, err = c.w.Write(encoded)
+	_, err = w.Write(encoded)
 	return err
 }
 
@@ -193,4 +196,33 @@ func onlyData(reply []byte) (data []byte, ok bool) {
 
 	data, size := protowire.ConsumeBytes(reply[tagSize:])
 	return data, tagSize+size == len(reply)
+}
+
+// ReadBlocks is like ReadDelimited for a record of a disk image, and never returns nil. It puts the record's data into a buffer, which
+// it may replace with a larger one. A restore would otherwise make as much garbage as it receives.
+func ReadBlocks(r *bufio.Reader, limit uint64, buffer *[]byte) (*Blocks, error) {
+	record := &Blocks{}
+	return record, readDelimited(r, limit, func(raw []byte) error {
+		const dataField = 2
+		var data, others []byte
+		for len(raw) > 0 {
+			number, kind, size := protowire.ConsumeField(raw)
+			if size < 0 {
+				return protowire.ParseError(size)
+			}
+
+			if number == dataField && kind == protowire.BytesType {
+				_, _, tagSize := protowire.ConsumeTag(raw)
+				data, _ = protowire.ConsumeBytes(raw[tagSize:])
+			} else {
+				others = append(others, raw[:size]...)
+			}
+			raw = raw[size:]
+		}
+
+		err := proto.Unmarshal(others, record)
+		*buffer = append((*buffer)[:0], data...)
+		record.Data = *buffer
+		return err
+	})
 }

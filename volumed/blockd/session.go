@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/internal/audit"
 	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/store"
 	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
@@ -98,6 +99,9 @@ func (s *session) execute(call holder.Call, input []byte) (result holder.Result,
 		result, err = s.open(call.ID)
 	case holder.MethodRead:
 		output, err = s.read(call)
+		if call.OmitsZeros && store.IsZero(output) {
+			result.IsZeros, output = true, nil
+		}
 	case holder.MethodWrite, holder.MethodZero, holder.MethodShare:
 		if s.image != nil {
 			result, err = s.changeImage(call, input)

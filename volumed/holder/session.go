@@ -148,6 +148,8 @@ type Call struct {
 	Range       Range    `json:",omitzero"`
 	Snapshot    Snapshot `json:",omitzero"`
 	Undo        Undo     `json:",omitzero"`
+	// OmitsZeros lets a read answer with Result.IsZeros.
+	OmitsZeros bool `json:",omitzero"`
 }
 
 // Result answers a Call.
@@ -158,6 +160,8 @@ type Result struct {
 	Size     int64    `json:",omitzero"`
 	Ranges   []Range  `json:",omitzero"`
 	Changes  Changes  `json:",omitzero"`
+	// IsZeros takes the place of data that has only zeros. A restore reads all of a new volume, to compare it with the backup.
+	IsZeros bool `json:",omitzero"`
 }
 
 // Code classifies an Error, for errors.Is.
@@ -288,6 +292,8 @@ func (s *Session) exchange(call Call, data, buffer []byte) (result Result, err e
 		return Result{}, errors.New("blockd has not answered: " + err.Error())
 	case result.Error != nil:
 		return Result{}, result.Error
+	case result.IsZeros:
+		clear(buffer)
 	case len(received) != len(buffer):
 		return Result{}, errors.New("blockd has sent too little data")
 	}
@@ -332,7 +338,7 @@ func (s *Session) Open(id uint64) (Image, error) {
 // ErrLostBlocks if no replica has one of the sectors.
 func (s *Session) ReadAt(p []byte, offset int64) (n int, err error) {
 	for piece := range slices.Chunk(p, ExtentSize) {
-		call := Call{Method: MethodRead, Range: Range{offset + int64(n), int64(len(piece))}}
+		call := Call{Method: MethodRead, Range: Range{offset + int64(n), int64(len(piece))}, OmitsZeros: true}
 		if _, err := s.exchange(call, nil, piece); err != nil {
 			return n, err
 		}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
+	"sync"
 
 	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/blocks"
@@ -38,10 +40,17 @@ func (z zeroPadded) ReadAt(p []byte, offset int64) (int, error) {
 	return len(p), nil
 }
 
+// compareBuffers keeps a restore from making as much garbage as it compares.
+var compareBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
 // differingBlocks returns the runs of data that an image does not have. An unreadable block differs, because damage is a reason to
 // restore a backup.
 func differingBlocks(image io.ReaderAt, offset int64, data []byte) []blocks.Range {
-	present := make([]byte, len(data))
+	buffer := compareBuffers.Get().(*[]byte)
+	defer compareBuffers.Put(buffer)
+
+	*buffer = slices.Grow((*buffer)[:0], len(data))
+	present := (*buffer)[:len(data)]
 	_, err := image.ReadAt(present, offset)
 	if err != nil {
 		ratelog.Warn("cannot read blocks of a volume, so the restore replaces them", "offset", offset, "error", err)

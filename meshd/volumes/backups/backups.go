@@ -265,7 +265,12 @@ func (c *Controller) isAwaited() bool {
 
 // hasTurn reports whether the local unit may begin. Of those that wait, the lowest cell ID goes first.
 func (c *Controller) hasTurn() bool {
-	if c.waitingSince == clock.Never || c.host.Now().Sub(c.waitingSince) < settleTime {
+	if c.waitingSince == clock.Never {
+		return false
+	}
+
+	isAlone := controller.ReachOf(c.host).Total == 1
+	if !isAlone && c.host.Now().Sub(c.waitingSince) < settleTime {
 		return false
 	}
 
