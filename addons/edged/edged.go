@@ -82,7 +82,8 @@ type daemon struct {
 	synced     time.Time // when meshd last sent the routes
 	isRefusing bool      // the listeners are closed; see followWithoutMeshd
 
-	vacated []uint16 // see api.EdgeConfig.Vacate
+	vacated  []uint16 // see api.EdgeConfig.Vacate
+	exchange exchange
 
 	// held has the numbers of held requests by route. Every change is gossiped, so they are sampled once per heartbeat.
 	held    map[string]int
@@ -173,7 +174,7 @@ func (d *daemon) idle() bool { return len(d.file.Policy().Listeners) == 0 && d.f
 func (d *daemon) disconnected(err error) {
 	// Without meshd, the last list of healthy edges grows stale, and would undo the changes of the other edges.
 	d.records.Configure(context.Background(), nil, d.dns, api.EdgeConfig{})
-	d.shared = false
+	d.shared, d.exchange = false, exchange{}
 	if d.lost != err.Error() {
 		d.lost = err.Error()
 		slog.Warn("cannot follow meshd; keeping the current routes", "error", err)
@@ -306,14 +307,14 @@ func (d *daemon) open(address netip.AddrPort) (*net.TCPListener, error) {
 
 // sync exchanges this edge's state for the cluster's.
 func (d *daemon) sync(ctx context.Context, client *api.Client) error {
-	var config api.EdgeConfig
-	if err := client.DoJSON(api.CodeEdgeSync, d.report(), &config); err != nil || len(d.file.Policy().Listeners) == 0 {
+	config, err := d.exchange.run(client, d.report())
+	if err != nil || len(d.file.Policy().Listeners) == 0 {
 		return err
 	}
 
 	// A broken policy admits no new hosts. A new route of a known host is admitted, because it may restrict access.
 	if d.file.Err() != nil && d.started {
-		config.Routes = slices.DeleteFunc(config.Routes, func(r api.Route) bool {
+		config.Routes = slices.DeleteFunc(slices.Clone(config.Routes), func(r api.Route) bool {
 			return !servesHost(d.routes, r.Host) && r.Kind != api.RouteAuth
 		})
 	}
@@ -328,7 +329,6 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 	d.followEdges(ctx, config)
 	needsMerge := d.certs.Configure(d.file.Policy(), config)
 
-	var err error
 	if needsMerge || !d.shared {
 		var all [][]byte
 		if err := client.DoJSON(api.CodeEdgeFetch, nil, &all); err != nil {

@@ -257,6 +257,9 @@ type EdgeConfig struct {
 	// Secrets changes when any edge's secrets do. Incomplete is set while some have not arrived on this cell.
 	Secrets    uint64 `json:"secrets"`
 	Incomplete bool   `json:"incomplete"`
+	// MayRest lets an edge whose report stays the same send an empty CodeEdgeSync. The JSON reply is true if this configuration is
+	// still current. Otherwise the edge sends its report.
+	MayRest bool `json:"may_rest,omitempty"`
 	// ACME certificates and a local CA from before these times must be replaced.
 	Renew   time.Time `json:"renew"`
 	RenewCA time.Time `json:"renew_ca"`

@@ -200,3 +200,48 @@ func TestWrongRouteDelaysAFailoverButDoesNotPreventIt(t *testing.T) {
 	expectReady(30*time.Second, 0)
 	expectReady(50*time.Second, 1)
 }
+
+func TestAnEdgeRestsOnlyWhileNothingChanges(t *testing.T) {
+	t.Parallel()
+	routed := func(w *workload.Spec) {
+		w.Ports = []workload.Port{{Container: 80}}
+		w.Ingress = []workload.Ingress{{Host: "a.test", Port: 80}}
+	}
+	s := newSwitchSite(t, 1, 3, Machine{}, routed)
+	edge := s.hostOf(switchKey)
+	report, _ := json.Marshal(api.EdgeReport{Edge: api.Edge{Up: true, HTTP: []string{"[::]:80"}}})
+
+	send := func(payload []byte) (reply string) {
+		edge.Command(cell.Request{Code: api.CodeEdgeSync, Payload: payload}, func(r cell.Response) { reply = string(r.Payload) })
+		s.pass(20 * time.Millisecond)
+		return strings.TrimSpace(reply)
+	}
+	rest := func() {
+		t.Helper()
+		for second := 0; !strings.Contains(send(report), "may_rest") || send(nil) != "true"; second++ {
+			if s.pass(time.Second); second > 120 {
+				t.Fatal("the edge never rests")
+			}
+		}
+	}
+
+	for _, c := range []struct {
+		event string
+		cause func()
+	}{
+		{"an update", func() { s.releaseVersion(1, routed) }},
+		{"some time", func() { s.pass(3 * time.Second); send(nil); s.pass(3 * time.Second) }},
+		{"a suspicion", func() {
+			s.allBut(edge)[0].PowerOff()
+			for !slices.ContainsFunc(edge.status().Cells, func(c api.CellInfo) bool { return c.Unreached || c.State != api.MemberAlive }) {
+				send(report)
+			}
+		}},
+	} {
+		rest()
+		c.cause()
+		if got := send(nil); got != "false" {
+			t.Errorf("after %s, a resting edge is told %q", c.event, got)
+		}
+	}
+}

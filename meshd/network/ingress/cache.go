@@ -20,6 +20,7 @@ const (
 type routeCache struct {
 	routes           []api.Route
 	changed, expires clock.Instant
+	restEnds         clock.Instant // until then, the local edge's configuration counts as current
 }
 
 // ClusterChanged implements controller.Controller.
