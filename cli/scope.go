@@ -19,6 +19,7 @@ func chooseFreshness(a *client.App, command *cobra.Command, arguments []string) 
 
 	a.CatchesUp = !properties.OwnView || len(arguments) > 0
 	a.AwaitsSync = !properties.Immediate
+	a.KeepsDefinitions = properties.KeepsDefinitions
 }
 
 // checkScope keeps a command from acting on a machine that the operator did not mean.

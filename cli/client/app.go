@@ -57,6 +57,8 @@ type App struct {
 	Local bool
 	// CatchesUp makes the first connection to a cell bring it up to date with its peers.
 	CatchesUp bool
+	// KeepsDefinitions is that of the command's Properties.
+	KeepsDefinitions bool
 	// AwaitsSync makes With wait for a cell that has just started.
 	AwaitsSync bool
 	// Timeout is the value of --timeout if the user has set it, and otherwise 0.

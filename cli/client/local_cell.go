@@ -23,11 +23,11 @@ func (s *Session) LocalCell() (id string, isSystem bool, err error) {
 		return "", false, err
 	}
 	if target == nil {
-		status, err := s.Status()
+		hello, err := s.Hello()
 		if err != nil {
 			return "", false, err
 		}
-		return status.Cell.ID, s.Path == systemSocket, nil
+		return hello.Cell, s.Path == systemSocket, nil
 	}
 
 	if at := slices.IndexFunc(target.Cells, target.IsLocal); at >= 0 && target.IDs[target.Cells[at]] != "" {

@@ -120,7 +120,7 @@ func (a *App) LocalProject() (LocalProject, error) {
 
 // FindProject is like [App.LoadProject] for a command that needs only names. It never asks for consent.
 func (a *App) FindProject(o compose.Options, allowed []string) (LocalProject, error) {
-	o.NamesOnly = true
+	o.NamesOnly, o.MaySkipSchema = true, a.KeepsDefinitions
 	file, err := a.LoadProject(o, allowed)
 	outside, isOutside := errors.AsType[*ConsentError](err)
 

@@ -26,6 +26,8 @@ type Properties struct {
 	// OwnView commands, when given no argument, show one cell's state without asking its peers. That is how an operator finds
 	// out that two views differ.
 	OwnView bool
+	// KeepsDefinitions is set if the command changes no workload; see compose.Options.MaySkipSchema.
+	KeepsDefinitions bool
 	// Streams is set if the command has no -o json, because it passes on bytes in another format or runs until it is stopped.
 	Streams bool
 	// TakesWords is set if the command passes all arguments after the first to a workload. They may be empty.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"colloid.net/cli/exit"
 	"colloid.net/cli/verify"
@@ -23,6 +24,19 @@ type Stored struct {
 
 	isChecked bool // it comes from this package
 	isConcise bool // see Reveal
+
+	decoded atomic.Pointer[[]*workload.Spec] // see SharedSpecs
+}
+
+// SharedSpecs is like [SpecsIn], but decodes the values only once. The caller must not change the result.
+func (st *Stored) SharedSpecs() []*workload.Spec {
+	if specs := st.decoded.Load(); specs != nil {
+		return *specs
+	}
+
+	specs := SpecsIn(st)
+	st.decoded.Store(&specs)
+	return specs
 }
 
 // CheckSigned returns an error if the hosts show a workload without a valid signature. Nothing in it may be signed again.
@@ -167,6 +181,7 @@ func (s *Session) Reveal(st *Stored) error {
 
 	st.Entries = values
 	st.isConcise = false
+	st.decoded.Store(nil)
 	return nil
 }
 

@@ -38,6 +38,7 @@ func (p *Project) openFiles(o Options) (*types.Project, error) {
 	configure := func(l *loader.Options) {
 		loading = l
 		l.SetProjectName(nameOf(o, details))
+		l.SkipValidation = o.MaySkipSchema
 		l.Profiles = profilesOf(o, details.Environment)
 		l.ConvertWindowsPaths = utils.StringToBool(details.Environment["COMPOSE_CONVERT_WINDOWS_PATHS"])
 	}
@@ -48,6 +49,9 @@ func (p *Project) openFiles(o Options) (*types.Project, error) {
 	p.inputs = slices.Concat(options.ConfigPaths, options.EnvFiles, r.followed)
 	if err := cmp.Or(r.err, p.expansion.err, err); err != nil {
 		return nil, err
+	}
+	if o.MaySkipSchema && hasDoubtfulName(document, details.ConfigFiles) {
+		return nil, errNeedsSchema
 	}
 	return bind(document, loading, details)
 }

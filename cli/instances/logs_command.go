@@ -33,7 +33,7 @@ Logs are not replicated, so they are lost with their host.
 the log of any replica or host is unavailable, and names it.`,
 		Example:     "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
 		Args:        cobra.ArbitraryArgs,
-		Annotations: client.Properties{Streams: true}.Annotations(),
+		Annotations: client.Properties{Streams: true, KeepsDefinitions: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			for i, name := range arguments {
 				reference, err := a.Unalias(name, client.ProjectFirst)

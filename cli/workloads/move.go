@@ -38,6 +38,7 @@ func (f *moveFlags) register(a *client.App, command *cobra.Command) {
 // moveRequest describes a command that deploys some services to package move.
 func (f fileFlags) moveRequest(project *placedProject, all []draft) move.Request {
 	r := move.Request{Project: project.Project, OnlyWarns: f.selfContained || f.copiesProject}
+	r.Seen = project.seen
 	r.LeavesDocker = (f.imports.StartEmpty && !f.copiesProject) || f.awaitImport
 	r.Declare = func(name, path string) (key string) {
 		d := &all[slices.IndexFunc(all, func(d draft) bool { return d.Name() == name })]

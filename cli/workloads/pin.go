@@ -98,7 +98,7 @@ func (d *draft) previous(registers *client.Registers) (_ *workload.Spec, isUnsig
 // has signed one of those could deploy this workload too.
 func (d *draft) signedImages(registers *client.Registers) (digests []string) {
 	for _, stored := range registers.All() {
-		for _, spec := range client.SpecsIn(stored) {
+		for _, spec := range stored.SharedSpecs() {
 			isSibling := spec.Project != "" && strings.HasPrefix(d.Name(), spec.Project+"-")
 			if isSibling && !stored.IsUnsigned && d.hasImageLineOf(spec) {
 				digests = append(digests, client.ImageDigest(spec))

@@ -61,7 +61,7 @@ counts how often Colloid has stopped the replica, as for an update or a move; th
 		Example:           "  colloid ps\n  colloid ps shop --cell node2",
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: a.CompleteKeys,
-		Annotations:       client.Properties{Immediate: true}.Annotations(),
+		Annotations:       client.Properties{Immediate: true, KeepsDefinitions: true}.Annotations(),
 		RunE: func(_ *cobra.Command, names []string) error {
 			if err := f.parseComposeFlags(); err != nil {
 				return err

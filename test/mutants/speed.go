@@ -26,6 +26,18 @@ var speedMutants = []mutant{
 		edits: []edit{{"other == nil && at >= 0", "other == nil && at < -1"}},
 		suite: suite{"test/sim", "TestRestart_StopsFirstWhenItOvertakesAnotherRestart"},
 	},
+	{
+		name:  "resting-edge-misses-a-change",
+		file:  "meshd/network/ingress/cache.go",
+		edits: []edit{{"routeCache{changed: c.host.Now()}", "routeCache{changed: c.host.Now(), restEnds: c.cache.restEnds}"}},
+		suite: suite{"test/sim", "TestAnEdgeRestsOnlyWhileNothingChanges"},
+	},
+	{
+		name:  "misspelt-name-selects-another-project",
+		file:  "cli/compose/load.go",
+		edits: []edit{{"o.MaySkipSchema && hasDoubtfulName(document, details.ConfigFiles)", "o.MaySkipSchema && len(document) < 0"}},
+		suite: suite{"cli/compose", "TestSkippingTheSchemaSelectsNoOtherProject"},
+	},
 }
 
 func init() { mutants = append(mutants, speedMutants...) }

@@ -16,12 +16,16 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 )
 
 // Request is a command that deploys services of a Compose project.
 type Request struct {
 	Project   *compose.Project
 	Workloads []plan.Desired // the selected services, whose images need not be pinned
+
+	// Seen may be zero. It is enough to tell that a request is an ordinary deploy. A move reads the cluster again.
+	Seen Seen
 
 	// Declare gives a new service with one container a volume at a path, in its spec. It returns the workload's key, which may change.
 	Declare func(name, path string) (key string)
@@ -51,6 +55,12 @@ type Request struct {
 	Deployed func()
 	// Prepare returns the request for all enabled services of a further project.
 	Prepare func(*compose.Project) (Request, error)
+}
+
+// Seen is what a command has just read of all workloads.
+type Seen struct {
+	Registers *client.Registers
+	Status    *api.Status
 }
 
 // Move is the move of one project, which is a member of a [Set].
@@ -101,6 +111,10 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Set, error) {
 
 	m := set.newMove(r)
 	m.host, set.members = host, []*Move{m}
+	if m.isOrdinary() {
+		return nil, nil
+	}
+
 	state, isMove, err := m.decide(ctx, s, isSystem)
 	if !isMove {
 		return nil, err
@@ -130,19 +144,42 @@ func (m *Move) findStage(s *client.Session) (projectState, error) {
 	if err != nil {
 		return own, err
 	}
+	return own, m.setStage(own)
+}
 
+func (m *Move) setStage(own projectState) error {
 	whole, err := own.of(m.set.journals.projectsOf(m.Project.Spelling, own)...)
 	if err != nil {
-		return own, err
+		return err
 	}
 
 	list, err := movedlist.Read(m.app.Variable)
 	if err != nil {
-		return own, exit.Errorf(exit.Failed, "%w", err)
+		return exit.Errorf(exit.Failed, "%w", err)
 	}
 
 	m.stage = stageOf(own, whole, m.journal, list.Project(m.Project.Spelling) != nil)
-	return own, nil
+	return nil
+}
+
+// isOrdinary reports whether Seen shows that the request has nothing to do with a move. Any doubt or error is left to decide.
+func (m *Move) isOrdinary() bool {
+	if m.Seen.Registers == nil || m.Confirmed != "" {
+		return false
+	}
+
+	own, err := projectState{registers: m.Seen.Registers, status: m.Seen.Status}.of(m.Project.Name)
+	if err != nil || m.setStage(own) != nil {
+		return false
+	}
+
+	switch m.stage {
+	case stageHeld, stageReleased:
+		return false
+	case stageFinished:
+		return true
+	}
+	return !own.createsData(m.Workloads)
 }
 
 // decide reports whether the command has to make or to finish a move. It asks Docker only if it must.

@@ -92,8 +92,12 @@ func (h *hostJournal) projectsOf(name string, own projectState) []string {
 	}
 
 	id := own.moveID()
+	if id == 0 {
+		return projects
+	}
+
 	for _, spec := range own.registers.Specs() {
-		if id != 0 && spec.RestoreID == id {
+		if spec.RestoreID == id {
 			projects = with(projects, spec.Project)
 		}
 	}
