@@ -137,7 +137,8 @@ func Run(ctx context.Context, socket string, options policyfile.Options, restart
 		err := d.sync(ctx, client)
 
 		// A stop or an update waits for the report, so that must not wait for the next change.
-		for err == nil && (d.proxy.Withdraw() || d.proxy.Settle() || !slices.Equal(reported, d.vacated)) {
+		hasNews := func() bool { return d.proxy.Withdraw() || d.proxy.Settle() || !slices.Equal(reported, d.vacated) }
+		for err == nil && hasNews() {
 			reported = d.vacated
 			err = d.sync(ctx, client)
 		}

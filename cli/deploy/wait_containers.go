@@ -79,8 +79,9 @@ func hasItsContainers(w *api.WorkloadStatus, spec *workload.Spec) bool {
 	for _, i := range w.Instances {
 		isReplica := spec.EveryCell || i.Slot < int(spec.Replicas)
 		isDesired := isReplica && i.Digest == w.Digest && i.State != api.InstanceStopping
+		hasLostTraffic := i.Finishing || (i.Replaced && w.Switched)
 		switch {
-		case i.State == api.InstanceUnreachable || i.Finishing || (i.Replaced && w.Switched):
+		case i.State == api.InstanceUnreachable || hasLostTraffic:
 		case isDesired && (!i.Started.IsZero() || i.State == api.InstanceReady || i.State == api.InstanceEnded):
 			started++
 		case i.ExitCode == nil:

@@ -84,7 +84,8 @@ func (c *Controller) HasSwitched(name, digest string) bool {
 	self, tag := c.host.Self().ID, c.switchTag(name, digest)
 	for m := range c.host.Members() {
 		_, hasNetwork := c.host.Value(schema.NetworkKey(m.ID))
-		isReachable := m.State != schema.Dead && m.State != schema.Gone && m.State != schema.Suspect && !m.Suspected
+		isSilent := m.State == schema.Suspect || m.Suspected
+		isReachable := m.State != schema.Dead && m.State != schema.Gone && !isSilent
 		if m.ID == self || !hasNetwork || !isReachable {
 			continue
 		}

@@ -18,8 +18,8 @@ func (c *Controller) mayRest(config *api.EdgeConfig, report *api.EdgeReport) boo
 		probe := report.Routes[route.Name()].Probe
 		isFailing := probe != nil && probe.Failure != ""
 		isUnready := func(e api.RouteEndpoint) bool { return e.State != api.EndpointRouting }
-		return isFailing || route.Gaps != (api.RouteGaps{}) || slices.ContainsFunc(route.Endpoints, isUnready) ||
-			(route.Expected && len(route.Endpoints) == 0)
+		awaitsInstance := slices.ContainsFunc(route.Endpoints, isUnready) || (route.Expected && len(route.Endpoints) == 0)
+		return isFailing || awaitsInstance || route.Gaps != (api.RouteGaps{})
 	}
 	isRecovering := func(edge api.Edge) bool { return edge.Unstable }
 

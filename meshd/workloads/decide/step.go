@@ -425,7 +425,8 @@ func (p *pass) nextServing(r *replica, x *member) (Action, Reason) {
 // mayFinishRequests reports whether a draining instance stays for its open requests. That is so only in an update, and only if
 // nothing waits for its exit.
 func (p *pass) mayFinishRequests(r *replica, x *member) bool {
-	if !x.Finishing || x.cell.Emptying() || r.awaitsRoom || p.isAwaited(r, x) {
+	isInTheWay := r.awaitsRoom || p.isAwaited(r, x)
+	if !x.Finishing || x.cell.Emptying() || isInTheWay {
 		return false
 	}
 	return r.has(func(y *member) bool { return y.Digest != x.Digest && y.relieves(x) && r.better(y, x) })

@@ -133,7 +133,8 @@ func (p *pass) offerTurn(r *replica) (usesTurn bool) {
 	p.spread.cancel(r.restore)
 	successor := p.choose(r, p.Desired, mustLeave)
 	r.awaitsRoom = p.mustAwaitRoom(r, successor)
-	if successor != nil && !r.awaitsRoom && p.mayChange() && !p.Stalled {
+	hasRoom := successor != nil && !r.awaitsRoom
+	if hasRoom && p.mayChange() && !p.Stalled {
 		r.turn = true
 		r.successor = successor
 		r.restore = nil
