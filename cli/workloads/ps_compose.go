@@ -55,7 +55,7 @@ func (r instanceRow) dockerState() string {
 	if r.isPaused {
 		return dockerPaused
 	}
-	if r.Finishing {
+	if r.Finishing || r.Replaced {
 		return dockerRemoving // a script expects one container after `up -d`
 	}
 
@@ -100,6 +100,8 @@ func (r instanceRow) dockerStatus() string {
 	}
 
 	switch state, health := r.dockerState(), r.dockerHealth(); {
+	case r.Replaced && r.State == api.InstanceReady:
+		return "Standby"
 	case health == "starting":
 		return up + " (health: starting)"
 	case health != "":
