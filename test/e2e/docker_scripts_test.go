@@ -71,11 +71,12 @@ func TestScriptsForDockerGiveTheSameResultAfterAMove(t *testing.T) {
 	}
 
 	paths, _ := filepath.Glob(directory + "/*.sh")
-	var replayed []string
+	var replayed, named []string
 	underDocker := map[string]string{}
 	for _, path := range paths {
 		name := filepath.Base(path)
 		if strings.HasPrefix(name, "named") {
+			named = append(named, "/root/scripts/"+name)
 			continue
 		}
 
@@ -86,7 +87,13 @@ func TestScriptsForDockerGiveTheSameResultAfterAMove(t *testing.T) {
 		replayed, underDocker[name] = append(replayed, name), result
 	}
 
-	h.asRoot("colloid init localhost; " + allow + "; cd /srv/shop; colloid up --from-docker=shop --accept no-backup")
+	h.asRoot(cmdline.Format(`mkdir -p /etc/cron.d; printf '0 3 * * * root cd /srv/shop && sh %%s\n' %s >/etc/cron.d/scripts
+		colloid init localhost`, named))
+	const move = "cd /srv/shop; colloid up --from-docker=shop --accept no-backup"
+	h.asRoot(allow)
+	h.expectAs("root", 2, move, named...)
+	h.asRoot(move + " --accept cron")
+
 	for _, name := range replayed {
 		if result, errors := run(name); progressLine.ReplaceAllString(result, "") != progressLine.ReplaceAllString(underDocker[name], "") {
 			t.Errorf("%s prints\n%s%s\nbut under Docker\n%s", name, result, errors, underDocker[name])
@@ -102,7 +109,7 @@ func TestScriptsForDockerGiveTheSameResultAfterAMove(t *testing.T) {
 
 	h.step("down -v needs no --yes once Docker's old files are gone", func() {
 		h.writeFile("cache/compose.yaml", "services: {db: {image: "+registry.Host+"/box:1, stop_signal: SIGKILL, volumes: ['data:/data']}}\nvolumes: {data: {}}")
-		h.asRoot("cd ~admin/cache; docker compose up -d; docker compose exec -T db touch /data/old; colloid up --from-docker=cache --accept no-backup")
+		h.asRoot("rm /etc/cron.d/scripts; cd ~admin/cache; docker compose up -d; docker compose exec -T db touch /data/old; colloid up --from-docker=cache --accept no-backup")
 		h.expectAs("root", 2, "cd ~admin/cache; docker compose down -v", "exist twice")
 		h.asRoot(`cd ~admin/cache; rm -r /srv/docker/volumes/cache_data/_data.before-colloid
 			docker compose down -v; docker compose up -d; docker compose exec -T db test ! -e /data/old`)
