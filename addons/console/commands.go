@@ -61,9 +61,9 @@ func (s *server) relayInvocation(w http.ResponseWriter, r *http.Request, i invoc
 
 // logs streams the output and the messages of `colloid logs` until the browser disconnects.
 func (s *server) logs(w http.ResponseWriter, r *http.Request) {
-	mode := []string{"--follow", "--tail=500"}
+	mode := []string{"--follow", "--tail=2000"}
 	if r.FormValue("previous") == "true" {
-		mode = []string{"--previous", "--tail=500"}
+		mode = []string{"--previous", "--tail=2000"}
 	} else if since := r.FormValue("since"); since != "" {
 		mode = []string{"--since=" + since, "--until=" + cmp.Or(r.FormValue("until"), "0s")}
 	}

@@ -27,6 +27,9 @@ const (
 	logsGatherMax = 8 << 20
 	// logsRetry is the delay before a failed log stream is reopened.
 	logsRetry = 2 * time.Second
+	// logsFailureDelay is how long a followed stream must keep failing before that is reported. Most failures end in a restart or a
+	// failover, which have messages of their own.
+	logsFailureDelay = 5 * time.Second
 	// logsNever is a time in the far future, in Unix milliseconds.
 	logsNever = 1 << 48
 	// logsHeld is the longest line, in bytes, that is printed without splitting.
@@ -78,6 +81,8 @@ type Follower struct {
 	haveExited  bool   // at the last refresh, no container was going to write any more
 	failed      bool   // some replica's log was unavailable
 	said        string
+	status      *api.Status     // the latest
+	unreachable map[string]bool // the IDs of the cells that have been reported as unreachable
 }
 
 // source is the log of one replica.
@@ -90,7 +95,7 @@ type source struct {
 	present  bool      // all stored lines have arrived
 	retry    time.Time // earliest retry after a failure
 	retained bool      // it stands for the removed instances on a cell
-	gone     bool      // its cell was reported as unreachable
+	failing  time.Time // since when its streams have failed, or zero
 	// The resume position: the last timestamp, and the number of lines seen with it.
 	last int64
 	seen int
@@ -112,6 +117,7 @@ func Show(ctx context.Context, a *client.App, f *Follower) (err error) {
 	defer stop()
 
 	f.app, f.sources, f.events = a, map[client.Instance]*source{}, make(chan logEvent, 64)
+	f.unreachable = map[string]bool{}
 	f.printer = newLogPrinter(a, f.timestamps)
 	f.printer.colour = f.printer.colour && !f.noColour
 	f.printer.noPrefix = f.noPrefix
@@ -369,7 +375,7 @@ func (f *Follower) handle(event logEvent) {
 	case event.err != nil:
 		f.ended(s, event.err)
 	case event.kind == attach.KindPresent:
-		s.present = true
+		s.present, s.failing = true, time.Time{}
 	default:
 		f.line(s, event.line)
 	}
@@ -435,8 +441,18 @@ func (f *Follower) ended(s *source, err error) {
 	}
 
 	s.retry = time.Now().Add(logsRetry)
-	reason := client.DescribeStreamError(err)
 	f.failed = true
+	if s.failing.IsZero() {
+		s.failing = time.Now()
+	}
+
+	isPermanent := isRefused && !refusal.NotFound
+	isLasting := time.Since(s.failing) >= logsFailureDelay && !f.unreachable[s.replica.Info.Cell]
+	if f.Follow && !s.retained && !isPermanent && !isLasting {
+		return
+	}
+
+	reason := client.WithHostNames(f.status, client.DescribeStreamError(err))
 	if text := s.replica.Name() + " on " + s.host + ": " + reason; text != f.said {
 		f.said = text
 		f.say("%s", text)

@@ -1,6 +1,7 @@
 package logs
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -11,7 +12,7 @@ import (
 // refresh updates the set of followed replicas. It returns true when there is nothing left to follow.
 func (f *Follower) refresh() bool {
 	if f.streams != nil && f.streams.Ended() {
-		f.say("%s: waiting for the daemon", client.DescribeStreamError(f.streams.Broken))
+		f.say("%s: waiting for the daemon", client.WithHostNames(f.status, client.DescribeStreamError(f.streams.Broken)))
 		f.disconnect()
 	}
 
@@ -114,6 +115,9 @@ func (f *Follower) close(s *source) {
 
 // look opens the missing log streams. Streams of removed replicas close by themselves.
 func (f *Follower) look(status *api.Status, replicas []client.Replica) {
+	f.status = status
+	f.noteHosts(replicas)
+
 	listed := map[client.Instance]bool{}
 	for _, r := range replicas {
 		id := r.Instance()
@@ -128,19 +132,7 @@ func (f *Follower) look(status *api.Status, replicas []client.Replica) {
 		}
 
 		s.replica = r
-		switch {
-		case r.Info.State == api.InstanceUnreachable:
-			if !s.gone {
-				s.gone = true
-				f.failed = true
-				f.say("%s: %s is unreachable", r.Name(), s.host)
-			}
-		case s.gone:
-			s.gone = false
-			f.say("%s: %s is reachable again", r.Name(), s.host)
-		}
-
-		if !s.open && !s.gone && !time.Now().Before(s.retry) {
+		if !s.open && !r.IsUnreachable() && !time.Now().Before(s.retry) {
 			f.open(s)
 		}
 	}
@@ -148,6 +140,29 @@ func (f *Follower) look(status *api.Status, replicas []client.Replica) {
 	for id, s := range f.sources {
 		if !listed[id] && !s.open && f.chain == nil { // a chain keeps positions in case a replica returns
 			delete(f.sources, id)
+		}
+	}
+}
+
+// noteHosts reports, once for each host, that the lines of its replicas have stopped arriving, or arrive again.
+func (f *Follower) noteHosts(replicas []client.Replica) {
+	for _, cell := range f.status.Cells {
+		isHere := func(r client.Replica) bool { return r.Info.Cell == cell.ID }
+		isLost := func(r client.Replica) bool { return isHere(r) && r.IsUnreachable() }
+		hasStream := func(s *source) bool { return isHere(s.replica) && !s.retained }
+
+		// A suspected host is still asked, but a reader who follows its log should not wait for a verdict.
+		isFollowed := f.Follow && slices.ContainsFunc(slices.Collect(maps.Values(f.sources)), hasStream)
+		isUnreachable := slices.ContainsFunc(replicas, isLost) || (isFollowed && cell.State != api.MemberAlive && cell.State != api.MemberLeaving)
+		switch {
+		case isUnreachable && !f.unreachable[cell.ID]:
+			f.unreachable[cell.ID], f.failed = true, true
+			f.say("%s is unreachable", client.HostOf(f.status, cell.ID))
+		case !isUnreachable && f.unreachable[cell.ID] && cell.State == api.MemberAlive:
+			delete(f.unreachable, cell.ID)
+			if slices.ContainsFunc(replicas, isHere) {
+				f.say("%s is reachable again", client.HostOf(f.status, cell.ID))
+			}
 		}
 	}
 }

@@ -325,10 +325,15 @@ func (c *Cell) Run(ctx context.Context, arguments ...string) (Result, error) {
 func (c *Cell) CLI(ctx context.Context, arguments ...string) *exec.Cmd {
 	command := exec.CommandContext(ctx, c.cluster.Program("colloid"),
 		append([]string{"--socket", c.Socket()}, arguments...)...)
+	command.Env = c.clientEnvironment()
+	return command
+}
+
+// clientEnvironment gives all commands of a cluster the same operator key and configuration.
+func (c *Cell) clientEnvironment() []string {
 	key := "COLLOID_OPERATOR_KEY=" + filepath.Join(c.cluster.Directory, "operator.key")
 	settings := "XDG_CONFIG_HOME=" + filepath.Join(c.cluster.Directory, "config")
-	command.Env = slices.Concat([]string{key}, os.Environ(), []string{settings}, c.ClientEnvironment)
-	return command
+	return slices.Concat([]string{key}, os.Environ(), []string{settings}, c.ClientEnvironment)
 }
 
 func (c *Cell) run(ctx context.Context, user *syscall.Credential, arguments ...string) (Result, error) {

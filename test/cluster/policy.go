@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -47,6 +48,29 @@ func (c *Cluster) writePolicies() error {
 	}
 
 	return errors.Join(problems...)
+}
+
+// AllowExec lets the cluster's operator run commands in all workloads. It creates the operator's key if there is none.
+func (c *Cluster) AllowExec(ctx context.Context) error {
+	cell := c.Running()[0]
+	operator, err := cell.Command(ctx, "trust", "operator", "show")
+	if err != nil {
+		operator, err = cell.Command(ctx, "trust", "operator", "keygen")
+	}
+	if err != nil {
+		return err
+	}
+
+	for i := range c.Cells {
+		policy, err := os.ReadFile(filepath.Join(c.ConfigDirectory(i), "runnerd.policy"))
+		if err != nil {
+			return err
+		}
+		if err := c.WritePolicy(i, string(policy)+"\nexec *\n"+operator+"\n"); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // WritePolicy atomically replaces a cell's policy.

@@ -63,7 +63,7 @@ func (c *Cell) serve(directory, socket string, arguments ...string) (url string,
 
 	command := exec.Command(c.cluster.Program("colloid"),
 		append(arguments, "--socket", socket, "--listen", "127.0.0.1:0")...)
-	command.Env = append(os.Environ(), c.ClientEnvironment...)
+	command.Env = c.clientEnvironment()
 
 	command.Dir, command.Stderr, command.SysProcAttr = directory, log, &syscall.SysProcAttr{Setsid: true}
 	output, err := command.StdoutPipe()

@@ -202,7 +202,11 @@ func remove(c *cluster.Cluster) error {
 }
 
 // explainKept starts the console, and prints how to use the cluster.
-func explainKept(c *cluster.Cluster, site string) {
+func explainKept(ctx context.Context, c *cluster.Cluster, site string) {
+	if err := c.AllowExec(ctx); err != nil {
+		fmt.Printf("The console will have no terminal: %v\n", err)
+	}
+
 	cell := c.Running()[0]
 	console, err := c.ServeConsole()
 	if err != nil {

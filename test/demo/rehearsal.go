@@ -68,7 +68,7 @@ func rehearse(ctx context.Context, options Options) error {
 
 	switch {
 	case options.Keep && ctx.Err() == nil: // after a failure, the user will want to see the logs
-		return errors.Join(err, r.keep())
+		return errors.Join(err, r.keep(ctx))
 	case err != nil:
 		return errors.Join(err, c.Close())
 	}
@@ -338,9 +338,9 @@ func (r *rehearsal) printOmissions() {
 }
 
 // keep explains how to use the cluster, and makes the project's first page reachable from this machine.
-func (r *rehearsal) keep() error {
+func (r *rehearsal) keep(ctx context.Context) error {
 	if r.pages == nil || len(r.pages.urls) == 0 {
-		explainKept(r.cluster, "none")
+		explainKept(ctx, r.cluster, "none")
 		return nil
 	}
 
@@ -356,6 +356,6 @@ func (r *rehearsal) keep() error {
 	}
 
 	page.Host = fmt.Sprint(page.Hostname(), ":", port)
-	explainKept(r.cluster, page.String()+"  (that name must lead to 127.0.0.1, as with a line in /etc/hosts)")
+	explainKept(ctx, r.cluster, page.String()+"  (that name must lead to 127.0.0.1, as with a line in /etc/hosts)")
 	return nil
 }

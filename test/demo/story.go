@@ -100,7 +100,7 @@ func runStory(ctx context.Context, options Options) error {
 		return errors.Join(err, c.Close())
 	}
 
-	explainKept(c, fmt.Sprintf("%s:%d/  (your browser will warn of the cluster's own CA)", bakeryURL, port))
+	explainKept(ctx, c, fmt.Sprintf("%s:%d/  (your browser will warn of the cluster's own CA)", bakeryURL, port))
 	return nil
 }
 

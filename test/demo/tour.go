@@ -60,7 +60,7 @@ func runTour(ctx context.Context, options Options, basic bool) error {
 		return errors.Join(err, remove(t.cluster))
 	}
 
-	explainKept(t.cluster, fmt.Sprintf("bin/colloid-lab client curl http://%s:%d/", t.cluster.Running()[0].Address, t.port))
+	explainKept(ctx, t.cluster, fmt.Sprintf("bin/colloid-lab client curl http://%s:%d/", t.cluster.Running()[0].Address, t.port))
 	return nil
 }
 

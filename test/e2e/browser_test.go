@@ -84,7 +84,7 @@ func (b *browser) until(format string, arguments ...any) {
 	b.t.Helper()
 	expression := fmt.Sprintf(format, arguments...)
 	err := cluster.WaitFor(b.ctx, 2*time.Minute, expression, func(ctx context.Context) error {
-		ok, err := chromedp.Run(ctx, chromedp.Evaluate[bool]("!!(problems.length || ("+expression+"))"))
+		ok, err := chromedp.Run(ctx, chromedp.Evaluate[bool]("!!(window.problems?.length || ("+expression+"))"))
 		if !ok {
 			return fmt.Errorf("not true (%v)", err)
 		}

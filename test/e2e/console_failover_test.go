@@ -155,11 +155,15 @@ func (p portalFixture) loseHost() {
 
 	p.tab.shows(".top", "As seen by "+owner.Name)
 	p.tab.visit("volumes/"+portalVolume, "Failover automatic")
+	p.tab.visit("workloads/"+portalDatabase+"/logs", "ready to accept")
 	p.check(owner.PowerOff())
 	p.step("another host answers", func() {
 		p.tab.until(`!$('.top').innerText.includes(%q) && !$('.stale')`, owner.Name)
 	})
-	p.tab.shows("main", "Serving yes", "Failover manual")
+	p.tab.until(`new Set([...document.querySelectorAll('.entry b')].map(host => host.innerText)).size === 2`)
+	p.tab.until(`window.notes = [...document.querySelectorAll('.log .message')].map(note => note.innerText),
+		notes.length <= 3 && !/[0-9a-f]{16}/.test(notes.join()) || problems.push('the notes of the log: ' + notes)`)
+	p.tab.visit("volumes/"+portalVolume, "Serving yes", "Failover manual")
 	p.eventually("colloid status", "manual failover")
 	p.tab.shows("[aria-label=events]", "failover from "+owner.Name)
 

@@ -114,6 +114,10 @@ func TestKeptDemoShowsAHealthyBakery(t *testing.T) {
 	tab.until(`$('.requests .line')`)
 	tab.illustrate("console-project.png")
 
+	tab.visit("workloads/bakery-db/terminal")
+	tab.click(".controls [type=submit]")
+	tab.until(`/[#$] /.test($('iframe').contentDocument.querySelector('.xterm-rows').innerText.replaceAll('\u00a0', ' '))`)
+
 	binaries, _ := demoPrograms()
 	if output, err := exec.Command("env", lab, filepath.Join(binaries, "colloid-lab"), "kill", "1").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)

@@ -60,12 +60,13 @@ const remove = (subject, workloads, confirmation) => ({
 
 function lifecycle(subject, workloads, name) {
   const running = workloads.filter(w => !w.stopped);
+  const canStop = running.some(w => w.replicas > 0 && !['ended', 'failed'].includes(w.state));
   const stopped = workloads.filter(w => w.stopped);
-  return [stopped.length && start(subject, stopped), running.length && stop(subject, running), remove(subject, workloads, name)]
+  return [stopped.length && start(subject, stopped), canStop && stop(subject, running), remove(subject, workloads, name)]
     .filter(Boolean);
 }
 
-export const forWorkload = w => [scale(w), restart(w), ...lifecycle(f.nameOf(w.key), [w], f.nameOf(w.key))];
+export const forWorkload = w => [scale(w), ...w.stopped ? [] : [restart(w)], ...lifecycle(f.nameOf(w.key), [w], f.nameOf(w.key))];
 export const forProject = (name, workloads) => {
   const running = workloads.filter(w => w.replicas > 0 && !w.key.startsWith('job.'));
   return [...running.length ? [restartProject(name, running)] : [], ...lifecycle(`project ${name}`, workloads, name)];
@@ -149,16 +150,16 @@ export const restoreProject = (project, time) => goBack(project, {name: 'restore
 
 export const drainOrUncordon = c => c.drained ? {
   verb: 'Uncordon', subject: f.cellName(c.id), body: {name: 'uncordon', target: c.id},
-  text: 'Lets the cell take new work again. Running instances stay where they are.',
+  text: 'Lets the host take new work again. Running instances stay where they are.',
 } : {
   verb: 'Drain', subject: f.cellName(c.id), body: {name: 'drain', target: c.id}, danger: true,
-  text: `Moves ${f.count(c.instances, 'instance')} to other cells. The cell gets no new work until you uncordon it.`,
+  text: `Moves ${f.count(c.instances, 'instance')} to other hosts. The host gets no new work until you uncordon it.`,
   consequences: () => ({lost: c.instances ? ['Their open connections, and any files that a container wrote outside its volumes'] : []}),
 };
 
 export const approve = () => ({
   verb: 'Approve', subject: 'a join', body: {name: 'approve'},
-  text: 'Enter the code that `colloid connect` printed on the new machine. A member can read all secrets.',
+  text: 'Enter the code that `colloid connect` printed on the new host. A member can read all secrets.',
   prompt: 'Approval code', input: {name: 'target', type: 'text', autocomplete: 'off', spellcheck: 'false'},
 });
 
@@ -176,7 +177,7 @@ export const resolve = (conflict, index) => ({
 
 export const snapshot = v => ({
   verb: 'Snapshot', subject: v.name, body: {name: 'snapshot', target: v.name},
-  text: `Takes a snapshot and waits until a second cell has it.${v.replication === 'sync' ? '' : ' The workload pauses briefly.'} ` +
+  text: `Takes a snapshot and waits until a second host has it.${v.replication === 'sync' ? '' : ' The workload pauses briefly.'} ` +
     'Only the newest manual snapshots are kept (8 by default), so the oldest may be deleted.',
 });
 
@@ -247,7 +248,7 @@ export function confirm(action) {
       h('p', prose(action.text)),
       consequenceList('bad', 'Lost', consequences?.lost),
       consequenceList('good', 'Kept', consequences?.kept),
-      h('pre.notice.idle', {hidden: !consequences?.changes}, consequences?.changes),
+      h('pre.notice.idle', {hidden: !consequences?.changes}, f.withLocalTimes(consequences?.changes ?? '')),
       action.input && h('label', action.prompt, h('input', {...action.input, required: true})),
       action.choice && choiceList(action.choice),
       action.confirmation && h('label', h('span', 'Type ', h('code', action.confirmation), ' to confirm'), h('input', {

@@ -31,8 +31,8 @@ const topBar = stale => h('.top',
 function banner(stale) {
   const {cell} = store.status;
   if (stale) return notice('bad', `This view is stale. It was last updated ${f.ago(store.time)}.`, stale);
-  if (cell.isolated) return notice('warn', 'This cell is isolated, so its view may be out of date.', cell.isolated);
-  return cell.state !== 'active' && notice('warn', `This cell is ${cell.state}, so its view may be incomplete.`);
+  if (cell.isolated) return notice('warn', 'This host is isolated, so its view may be out of date.', cell.isolated);
+  return cell.state !== 'active' && notice('warn', `This host is ${cell.state}, so its view may be incomplete.`);
 }
 
 /** Renders a page. An exception must not leave earlier content on the screen as if it were live. */

@@ -15,7 +15,8 @@ const flatten = content => [content].flat(Infinity)
 
 /**
  * Describes an element: h('a.button', {href}, 'Text'). The attributes are optional; null, false and empty children are
- * skipped. An element is reused while its position, its tag and its `key` attribute stay the same.
+ * skipped. An element with a `key` attribute is reused wherever that key goes among its siblings. Any other element is reused
+ * while its position and its tag stay the same.
  */
 export function h(selector, ...children) {
   const [tag, ...classes] = selector.split('.');
@@ -24,20 +25,48 @@ export function h(selector, ...children) {
   return new Description(tag || 'div', attributes, flatten(children));
 }
 
+const keyOf = description => description?.attributes?.key;
+
 /** Updates the children of parent in place, which preserves focus, scroll position and selected text. */
 export function render(parent, content) {
+  const children = flatten(content);
+  const keyed = keepKeyed(parent, children);
   let node = parent.firstChild;
-  for (const next of flatten(content)) {
+  for (const next of children) {
     const previous = node && rendered.get(node);
-    if (previous && previous.tag === next.tag && previous.attributes?.key === next.attributes?.key) {
-      update(node, previous, next);
-      node = node.nextSibling;
-    } else {
+    const isPositional = node && keyOf(previous) == null && keyOf(next) == null;
+    const match = keyed.get(next) ?? (isPositional && previous && previous.tag === next.tag && node);
+    if (!match) {
       parent.insertBefore(create(next), node);
-      node = node && remove(node);
+      if (isPositional) node = remove(node);
+      continue;
     }
+
+    // A node that moves loses the focus, so the others make way for the one that has it.
+    while (node !== match && match.contains(document.activeElement)) {
+      const following = node.nextSibling;
+      parent.append(node);
+      node = following;
+    }
+    if (node === match) node = node.nextSibling;
+    else parent.insertBefore(match, node);
+    update(match, rendered.get(match), next);
   }
   while (node) node = remove(node);
+}
+
+/** Maps each description with a key to the child that has that key, and removes the children whose keys have gone. */
+function keepKeyed(parent, descriptions) {
+  const wanted = Map.groupBy(descriptions.filter(next => keyOf(next) != null), keyOf);
+  const kept = new Map();
+  for (const node of [...parent.childNodes]) {
+    const previous = rendered.get(node);
+    if (keyOf(previous) == null) continue;
+    const next = wanted.get(keyOf(previous))?.shift();
+    if (next?.tag === previous.tag) kept.set(next, node);
+    else node.remove();
+  }
+  return kept;
 }
 
 /** Builds the DOM node for a description. */

@@ -72,7 +72,7 @@ export function cellName(id) {
 /** Lists the instances of workloads, named as in `colloid ps`. */
 export const instancesOf = workloads => workloads.flatMap(w => w.instances.map(instance => {
   const sharesNumber = w.every_cell && w.instances.some(i => i.slot === instance.slot && i.cell !== instance.cell);
-  return {...instance, key: w.key, name: nameOf(w.key) + (sharesNumber ? `@${instance.cell}` : `/${instance.slot}`)};
+  return {...instance, key: w.key, name: nameOf(w.key) + (sharesNumber ? `@${cellName(instance.cell)}` : `/${instance.slot}`)};
 }));
 
 export const count = (n, noun) => `${n} ${noun}${n === 1 ? '' : 's'}`;
@@ -107,6 +107,10 @@ export const sentence = text => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
 const dateFormat = new Intl.DateTimeFormat('sv', {dateStyle: 'short', timeStyle: 'medium'}); // ISO 8601 order
 export const dateTime = time => dateFormat.format(new Date(time));
+
+/** Rewrites the times in a message, so that a page has only the browser's time zone. A command in it stays as it is. */
+export const withLocalTimes = text => text.replace(/`[^`]*`|\b\d{4}-\d\d-\d\d[T ]\d\d:[\d:.]+(?:Z| UTC|[+-]\d\d:\d\d)/g,
+  found => Date.parse(found) && !found.startsWith('`') ? dateTime(found) : found);
 
 const clockFormat = new Intl.DateTimeFormat('en-GB', {timeStyle: 'medium'});
 export const clock = time => clockFormat.format(new Date(time));

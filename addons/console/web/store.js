@@ -23,6 +23,7 @@ export const store = {
 
 let clockOffset = 0;
 let resources = new Map();
+let offeredToken = null; // from this tab's address bar, until the server has accepted it
 
 /** Returns the time on the server's clock, in Unix milliseconds. */
 export const now = () => Date.now() + clockOffset;
@@ -43,18 +44,25 @@ export function resetView() {
   resources = new Map();
 }
 
-/** Moves a session token from the address bar to local storage, where other tabs of this origin find it. */
+/** Takes a session token from the address bar. */
 export function adoptToken() {
   const token = location.hash.match(/^#token=(\w+)$/)?.[1];
   if (!token) return;
-  localStorage.token = token;
+  offeredToken = token;
   history.replaceState(null, '', '#/');
 }
 
 /** Calls the API. If the server refuses, it throws an error with the server's message and the HTTP status. */
 export async function request(path, options = {signal: AbortSignal.timeout(requestTimeout)}) {
-  const response = await fetch(`api/${path}`, {...options, headers: {Authorization: `Bearer ${localStorage.token}`}});
+  const token = offeredToken ?? localStorage.token;
+  const response = await fetch(`api/${path}`, {...options, headers: {Authorization: `Bearer ${token}`}});
   store.signedOut = response.status === 401;
+
+  // All tabs of this origin share the stored token, so one from an old bookmark must not replace it.
+  if (response.ok && token === offeredToken) {
+    localStorage.token = token;
+    offeredToken = null;
+  }
   if (!response.ok) throw Object.assign(new Error((await response.text()).trim()), {status: response.status});
   return response;
 }

@@ -33,9 +33,9 @@ export const mono = text => h('span.mono', text);
 export const tag = text => text && h('span.tag', text);
 export const note = text => text && h('.note', prose(text));
 
-/** Renders a message from meshd, with host names for cell IDs, links for workload keys and `commands` as code. */
+/** Renders a message from meshd, with host names for cell IDs, local times, links for workload keys and `commands` as code. */
 export const prose = text => f.withHostNames(text).split('`').map((part, i) => i % 2 ? h('code', part)
-  : part.split(/^((?:spread|stateful|wasm|job)\.[\w-]+)/).map((piece, j) => j % 2 ? workloadLink(piece) : piece));
+  : f.withLocalTimes(part).split(/^((?:spread|stateful|wasm|job)\.[\w-]+)/).map((piece, j) => j % 2 ? workloadLink(piece) : piece));
 
 export const href = (...parts) => '#/' + parts.map(encodeURIComponent).join('/');
 export const cellLink = id => id ? h('a', {href: href('cells', id)}, f.cellName(id)) : f.none;
@@ -111,6 +111,9 @@ function tableCell([title, content, options], row) {
   return h('td', {class: options?.class, 'data-label': title || null, 'data-empty': value === f.none}, h('div', value));
 }
 
+/** Identifies a row, so that its buttons keep the focus, and their target, when other rows come and go. */
+const identityOf = row => row.id ?? row.name ?? row.key ?? row.sequence ?? row.hash ?? row.time ?? row.cell;
+
 /**
  * Renders a paginated table. A column is [title, row => content, options]. The options are a class and, to make the
  * column sortable, sort: row => number or text. The name must be unique on its page.
@@ -135,7 +138,7 @@ export function table(name, rows, columns, whenEmpty = h('.empty', `No ${name}`)
     h('button.button', {disabled: to < 0 || to > last, onclick: () => setView({pages: {...pages, [name]: to}})}, text);
   return [
     h('.scroll', h('table', {'aria-label': name}, h('thead', h('tr', columns.map(header))), h('tbody', shown.map(row =>
-      h('tr', columns.map(column => tableCell(column, row))))))),
+      h('tr', {key: identityOf(row)}, columns.map(column => tableCell(column, row))))))),
     last > 0 && h('footer', muted(`${first + 1}–${first + shown.length} of ${rows.length}`),
       h('.buttons', turn('Previous', page - 1), turn('Next', page + 1))),
   ];
@@ -148,7 +151,7 @@ export function instanceTable(instances) {
   return table('instances', instances.map(i => ({...usage.get(id(i)), ...i})), [
     ['Instance', i => workloadLink(i.key, i.name), {sort: i => i.name}],
     ['State', i => [badge(i.state), note(i.reason)], {sort: i => -f.severity(i.state)}],
-    ['Cell', i => cellLink(i.cell)],
+    ['Host', i => cellLink(i.cell)],
     ['Version', i => mono(f.short(i.digest))],
     ['Address', i => mono(address(i))],
     ['Restarts', i => i.restarts, {class: 'number', sort: i => i.restarts}],
@@ -160,9 +163,9 @@ export function instanceTable(instances) {
 }
 
 export const eventTable = (events, whenEmpty) => table('events', events.toReversed(), [
-  ['Time', e => h('time', {title: e.time}, mono(f.clock(e.time)), ' ', muted(f.ago(e.time))), {class: 'fit'}],
+  ['Time', e => h('time', {title: f.dateTime(e.time)}, mono(f.clock(e.time)), ' ', muted(f.ago(e.time))), {class: 'fit'}],
   ['Workload', e => workloadLink(e.workload), {class: 'fit'}],
-  ['Cell', e => cellLink(e.cell), {class: 'fit'}],
+  ['Host', e => cellLink(e.cell), {class: 'fit'}],
   ['Event', e => prose(e.text), {class: 'text'}],
 ], whenEmpty);
 

@@ -5,7 +5,7 @@ import * as ui from '../ui.js';
 
 const refreshInterval = 5000; // milliseconds
 
-const time = value => h('time', {title: new Date(value).toISOString()}, ui.mono(f.dateTime(value)));
+const time = value => h('time', ui.mono(f.dateTime(value)));
 const number = ['Entry', e => h('span.muted', {title: `Hash ${e.hash}`}, e.number), {class: 'fit'}];
 const subject = ['Subject', e => ui.workloadLink(e.subject && f.withHostNames(e.subject)), {class: 'fit'}];
 
@@ -22,7 +22,7 @@ const columns = {
   observations: [
     number,
     ['Observed', e => time(e.observed ?? 0), {class: 'fit'}],
-    ['Cell', e => ui.cellLink(e.actor), {class: 'fit'}],
+    ['Host', e => ui.cellLink(e.actor), {class: 'fit'}],
     ['Kind', e => ui.tag(e.action), {class: 'fit'}],
     subject,
     ['Detail', e => [e.detail, ' ', e.buffered && ui.badge('waiting', 'buffered')], {class: 'text'}],

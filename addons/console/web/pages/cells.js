@@ -5,7 +5,7 @@ import * as f from '../format.js';
 import {store} from '../store.js';
 import * as ui from '../ui.js';
 
-const path = c => c.self ? 'this cell' : c.state === 'dead' || c.unreached ? 'none' : [
+const path = c => c.self ? 'this host' : c.state === 'dead' || c.unreached ? 'none' : [
   c.relay ? `relayed by ${f.cellName(c.relay)}` : c.path ?? 'none',
   c.state === 'alive' && c.rtt_us > 0 && ` · ${(c.rtt_us / 1000).toFixed(1)} ms`,
 ];
@@ -15,10 +15,10 @@ export function cells() {
   const found = f.members().filter(c => f.matches(store.view.query, c.hostname, c.id, c.address, f.cellState(c)));
   const load = (title, field) => [title, c => ui.meter(c[field]), {sort: c => c[field] ?? -1}];
   return [
-    ui.heading('Hosts', joinWindow ? `Joining is open to ${joinWindow}` : 'New machines need a join token or your approval',
+    ui.heading('Hosts', joinWindow ? `Joining is open to ${joinWindow}` : 'New hosts need a join token or your approval',
       actions.button(actions.approve(), 'Approve a join')),
     h('.toolbar', ui.filterInput('Filter by name, address or state')),
-    ui.card('', ui.table('matching cells', found, [
+    ui.card('', ui.table('matching hosts', found, [
       ['Name', c => [ui.cellLink(c.id), h('.note.mono', c.address)], {sort: c => f.cellName(c.id)}],
       ['State', c => ui.badge(f.cellState(c)), {sort: c => -f.severity(f.cellState(c))}],
       ['Instances', c => c.instances, {class: 'number', sort: c => c.instances}],
@@ -31,7 +31,7 @@ export function cells() {
 
 export function cell(id) {
   const c = f.findCell(id);
-  if (!c) return ui.card('', ui.empty('cells', 'Cell not found', `${id} is not a member of this cluster.`));
+  if (!c) return ui.card('', ui.empty('cells', 'Host not found', `${id} is not a member of this cluster.`));
   const caption = `Total of ${f.count(store.usage.filter(u => u.cell === id).length, 'instance')}`;
   const panel = (title, facts) => h('section.card.tile', h('h2', title), ui.facts(facts));
   return [

@@ -22,7 +22,7 @@ export function ingress() {
     ]), ui.filterInput('Filter routes'))
       : ui.card('Routes', ui.empty('ingress', 'No routes', 'Add `ingress example.com port=80 tls=acme` to a workload.')),
     ui.card('Edges', ui.table('edges', edges, [
-      ['Cell', e => ui.cellLink(e.cell)],
+      ['Host', e => ui.cellLink(e.cell)],
       ['State', e => [ui.badge(!e.up ? 'down' : e.stopping ? 'draining' : e.problem ? 'degraded' : 'ok'), ui.note(e.problem)]],
       ['HTTP', e => ui.mono(e.http?.join(', ') ?? f.none)],
       ['HTTPS', e => ui.mono(e.https?.join(', ') ?? f.none)],

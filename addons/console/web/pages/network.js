@@ -15,7 +15,7 @@ export function network() {
       ['BFD', s => s.bfd ?? 'off'],
     ]), local),
     overlay && ui.card(['Tunnels', ui.tag(`${overlay.tunnel} · ${overlay.driver}`)], ui.table('tunnels', overlay.peers ?? [], [
-      ['Cell', p => ui.cellLink(p.cell)],
+      ['Host', p => ui.cellLink(p.cell)],
       ['Subnet', p => ui.mono(p.subnet)],
       ['Path', p => p.relay ? `relayed by ${f.cellName(p.relay)}` : p.path],
       ['MTU', p => p.mtu, {class: 'number'}],

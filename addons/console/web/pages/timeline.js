@@ -50,7 +50,7 @@ export function timeline(project, w) {
         ['Operator', e => e.release?.operator || f.none],
         ['Commit', e => e.release?.commit ? ui.mono(e.release.commit) : f.none],
         w && ['Version', ({release}) => release && version(release) ? ui.mono(f.short(version(release))) : f.none],
-        ['Summary', e => e.release ? e.release.summary : describeSnapshots(e.snapshots), {class: 'text'}],
+        ['Summary', e => e.release ? f.withLocalTimes(e.release.summary ?? '') : describeSnapshots(e.snapshots), {class: 'text'}],
         ['', e => buttons(project, e), {class: 'number'}],
       ].filter(Boolean), h('.empty', 'No releases or snapshots yet'))),
     ];

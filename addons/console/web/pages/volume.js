@@ -51,7 +51,7 @@ const dataTile = v => ui.tile('Size', f.bytes(v.bytes), '', {
 const byCell = (a, b) => f.compare(f.cellName(a.cell), f.cellName(b.cell));
 
 const replicas = v => ui.card('Replicas', ui.table('replicas', (v.replicas ?? []).toSorted(byCell), [
-  ['Cell', r => [ui.cellLink(r.cell), ' ', r.cell === v.owner && ui.tag('owner')]],
+  ['Host', r => [ui.cellLink(r.cell), ' ', r.cell === v.owner && ui.tag('owner')]],
   ['State', r => [ui.badge(replicaState(r, v)), ui.note(r.problem)]],
   v.replication === 'sync' ? ['Behind by', r => r.reachable ? f.bytes(r.lag_bytes ?? 0) : f.none, {class: 'number'}]
     : ['Newest snapshot', r => r.head ? f.ago(r.head.time) : f.none, {class: 'number'}],
@@ -72,7 +72,7 @@ function history(v) {
     ], undefined, 10))),
     known.data?.events.length > 0 && ui.card('Failovers, losses and restores', ui.table('events', known.data.events.toReversed(), [
       ['Time', e => time(e.time), {class: 'fit'}],
-      ['Cell', e => ui.cellLink(e.cell), {class: 'fit'}],
+      ['Host', e => ui.cellLink(e.cell), {class: 'fit'}],
       ['Event', e => ui.prose(e.text), {class: 'text'}],
     ], undefined, 10)),
   ];

@@ -15,7 +15,7 @@ const tabs = new Map(Object.entries({
 const details = w => resource(`workloads/${encodeURIComponent(w.key)}`);
 const eventsOf = w => store.events.filter(e => e.workload === f.nameOf(w.key));
 const cellsOf = instances => [...new Set(instances.map(i => i.cell))];
-const cellList = ids => ids.length > 3 ? f.count(ids.length, 'cell') : ids.map(f.cellName).sort().join(', ');
+const cellList = ids => ids.length > 3 ? f.count(ids.length, 'host') : ids.map(f.cellName).sort().join(', ');
 const version = digest => ui.mono(f.short(digest));
 
 export function workload(key, tab = 'summary') {
@@ -79,7 +79,7 @@ function accepted(w, denials) {
     Source: hosts.length ? `host policy on ${cellList(hosts)}` : `placement on ${f.cellName(store.status.cell.id)}`,
     'Last contact': f.lastContact(...hosts),
   }, refusing.length > 0 &&
-    h('a', {href: ui.href('workloads', w.key, 'placement')}, ui.badge('denied', `denied by ${f.count(refusing.length, 'cell')}`)));
+    h('a', {href: ui.href('workloads', w.key, 'placement')}, ui.badge('denied', `denied by ${f.count(refusing.length, 'host')}`)));
 }
 
 function observed(w) {
@@ -118,7 +118,7 @@ function runs(w, job, history = []) {
     })),
     job.schedule && ui.table('runs', history, [
       ['Started', run => h('time', ui.mono(f.dateTime(run.started).slice(0, -3)), ' ', ui.muted(f.ago(run.started)))],
-      ['Result', run => ui.badge(outcome(run), run.result)],
+      ['Result', run => ui.badge(outcome(run), f.withLocalTimes(run.result))],
     ]),
   ], h('.buttons', h('a', {href: ui.href('workloads', w.key, 'logs')}, 'Logs'),
     job.schedule ? refusal ? ui.note(refusal) : actions.button(actions.runNow(w), 'Run now')
@@ -127,9 +127,9 @@ function runs(w, job, history = []) {
 
 function placement(w) {
   return ui.loaded(details(w), ({ranking, admission, denials = {}}) => [
-    ui.card('Hosts in order of preference', ui.table('cells', ranking, [
+    ui.card('Hosts in order of preference', ui.table('hosts', ranking, [
       ['Rank', r => ranking.indexOf(r) + 1, {class: 'fit'}],
-      ['Cell', r => ui.cellLink(r.cell)],
+      ['Host', r => ui.cellLink(r.cell)],
       ['Decision', r => ui.badge(denials[r.cell] ? 'denied' : r.placed ? 'placed' : 'not placed')],
       ['Reason', r => ui.prose(denials[r.cell] ?? r.reason), {class: 'text'}],
       ['Instance', r => r.instance ?? f.none, {class: 'text'}],
