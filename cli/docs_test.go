@@ -27,7 +27,7 @@ func TestReferenceIsCurrent(t *testing.T) {
 		"docker-commands.md": renderDockerCommands(),
 		"json.md":            described.page(),
 		"cli.schema.json":    described.schemaText(t),
-		"refusals.md":     renderRefusals(t, cli.Commands()),
+		"refusals.md":        renderRefusals(t, cli.Commands()),
 		"sources.md":         renderSources(t, cli.Commands()),
 	} {
 		path := referenceDirectory + name

@@ -2,6 +2,7 @@ package compose
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/compose-spec/compose-go/v2/types"
 

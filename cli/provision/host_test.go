@@ -13,7 +13,9 @@ import (
 func TestMissingResticNamesEPELWhereThereIsDnf(t *testing.T) {
 	a := new(client.App)
 	a.Errors = io.Discard
-	a.Shell = func(ssh.Destination, io.Reader, ...string) ([]byte, error) { return nil, errors.New("no match: restic") }
+	a.Shell = func(ssh.Destination, io.Reader, ...string) ([]byte, error) {
+		return nil, errors.New("no match: restic")
+	}
 
 	for format, want := range map[string]bool{"rpm": true, "deb": false} {
 		h := &plannedHost{machine: &machine{app: a, facts: map[string]string{"format": format}}}

@@ -218,6 +218,7 @@ type Command struct {
 	//	*Command_ImageUses
 	//	*Command_Publish
 	//	*Command_KeepImages
+	//	*Command_CheckPorts
 	Body          isCommand_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -366,6 +367,15 @@ func (x *Command) GetKeepImages() *KeepImages {
 	return nil
 }
 
+func (x *Command) GetCheckPorts() *CheckPorts {
+	if x != nil {
+		if x, ok := x.Body.(*Command_CheckPorts); ok {
+			return x.CheckPorts
+		}
+	}
+	return nil
+}
+
 type isCommand_Body interface {
 	isCommand_Body()
 }
@@ -414,6 +424,10 @@ type Command_KeepImages struct {
 	KeepImages *KeepImages `protobuf:"bytes,240,opt,name=keep_images,json=keepImages,proto3,oneof"`
 }
 
+type Command_CheckPorts struct {
+	CheckPorts *CheckPorts `protobuf:"bytes,250,opt,name=check_ports,json=checkPorts,proto3,oneof"`
+}
+
 func (*Command_Start) isCommand_Body() {}
 
 func (*Command_Stop) isCommand_Body() {}
@@ -435,6 +449,8 @@ func (*Command_ImageUses) isCommand_Body() {}
 func (*Command_Publish) isCommand_Body() {}
 
 func (*Command_KeepImages) isCommand_Body() {}
+
+func (*Command_CheckPorts) isCommand_Body() {}
 
 // Publish is part of the list of workloads with ports that every cell publishes. A complete list replaces the last one.
 type Publish struct {
@@ -978,9 +994,12 @@ type Start struct {
 	// For an instance that exists: the cause of its exits may be gone, so it restarts now, and its backoff starts over.
 	ResetBackoff bool `protobuf:"varint,221,opt,name=reset_backoff,json=resetBackoff,proto3" json:"reset_backoff,omitempty"`
 	// The instance gives up at its first failure; see workload.Spec.LooksLikeTask. A repeated Start replaces this.
-	RunsOnce      bool `protobuf:"varint,222,opt,name=runs_once,json=runsOnce,proto3" json:"runs_once,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RunsOnce bool `protobuf:"varint,222,opt,name=runs_once,json=runsOnce,proto3" json:"runs_once,omitempty"`
+	// The latest time at which the replica is known to have run on another host, or 0. A writable layer that was last mounted
+	// before that time has an older state, and is not mounted again.
+	RanElsewhereUnixSeconds uint64 `protobuf:"varint,250,opt,name=ran_elsewhere_unix_seconds,json=ranElsewhereUnixSeconds,proto3" json:"ran_elsewhere_unix_seconds,omitempty"`
+	unknownFields           protoimpl.UnknownFields
+	sizeCache               protoimpl.SizeCache
 }
 
 func (x *Start) Reset() {
@@ -1109,6 +1128,13 @@ func (x *Start) GetRunsOnce() bool {
 		return x.RunsOnce
 	}
 	return false
+}
+
+func (x *Start) GetRanElsewhereUnixSeconds() uint64 {
+	if x != nil {
+		return x.RanElsewhereUnixSeconds
+	}
+	return 0
 }
 
 // File is a file provided to an instance.
@@ -1575,7 +1601,7 @@ func (x *Usage) GetHistory() bool {
 	return false
 }
 
-// Resolver: the descriptor is a socket on port 53 of the bridge of this host's containers, to answer the
+// Resolver: the descriptor is a socket for the DNS queries on the bridge of this host's containers, to answer the
 // names of workloads on. There is no instance.
 type Resolver struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1944,6 +1970,180 @@ func (x *Stop) GetPreparedOnly() bool {
 	return false
 }
 
+// CheckPorts asks for one request to each of some ports of a running container. It replaces an unanswered one.
+type CheckPorts struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            *InstanceID            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Serial        uint64                 `protobuf:"varint,2,opt,name=serial,proto3" json:"serial,omitempty"`
+	Ports         []uint32               `protobuf:"varint,3,rep,packed,name=ports,proto3" json:"ports,omitempty"` // at most CheckedPortsMax
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckPorts) Reset() {
+	*x = CheckPorts{}
+	mi := &file_runner_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckPorts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckPorts) ProtoMessage() {}
+
+func (x *CheckPorts) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckPorts.ProtoReflect.Descriptor instead.
+func (*CheckPorts) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *CheckPorts) GetId() *InstanceID {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *CheckPorts) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *CheckPorts) GetPorts() []uint32 {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+// PortAnswers answers a CheckPorts.
+type PortAnswers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            *InstanceID            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Serial        uint64                 `protobuf:"varint,2,opt,name=serial,proto3" json:"serial,omitempty"`
+	Answers       []*PortAnswer          `protobuf:"bytes,3,rep,name=answers,proto3" json:"answers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortAnswers) Reset() {
+	*x = PortAnswers{}
+	mi := &file_runner_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortAnswers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortAnswers) ProtoMessage() {}
+
+func (x *PortAnswers) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortAnswers.ProtoReflect.Descriptor instead.
+func (*PortAnswers) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *PortAnswers) GetId() *InstanceID {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *PortAnswers) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *PortAnswers) GetAnswers() []*PortAnswer {
+	if x != nil {
+		return x.Answers
+	}
+	return nil
+}
+
+type PortAnswer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Port          uint32                 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	Status        uint32                 `protobuf:"varint,2,opt,name=status,proto3" json:"status,omitempty"` // see api.PortAnswer
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortAnswer) Reset() {
+	*x = PortAnswer{}
+	mi := &file_runner_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortAnswer) ProtoMessage() {}
+
+func (x *PortAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortAnswer.ProtoReflect.Descriptor instead.
+func (*PortAnswer) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *PortAnswer) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *PortAnswer) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
 // List asks for a Hello, every instance and a Listing.
 type List struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1953,7 +2153,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_runner_proto_msgTypes[23]
+	mi := &file_runner_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2165,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[23]
+	mi := &file_runner_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2178,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{23}
+	return file_runner_proto_rawDescGZIP(), []int{26}
 }
 
 type Event struct {
@@ -1996,6 +2196,7 @@ type Event struct {
 	//	*Event_Fetches
 	//	*Event_ImageQuery
 	//	*Event_KeptImages
+	//	*Event_PortAnswers
 	Body          isEvent_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2003,7 +2204,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_runner_proto_msgTypes[24]
+	mi := &file_runner_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2216,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[24]
+	mi := &file_runner_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2229,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{24}
+	return file_runner_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Event) GetAcknowledged() uint64 {
@@ -2135,6 +2336,15 @@ func (x *Event) GetKeptImages() *KeptImages {
 	return nil
 }
 
+func (x *Event) GetPortAnswers() *PortAnswers {
+	if x != nil {
+		if x, ok := x.Body.(*Event_PortAnswers); ok {
+			return x.PortAnswers
+		}
+	}
+	return nil
+}
+
 type isEvent_Body interface {
 	isEvent_Body()
 }
@@ -2179,6 +2389,10 @@ type Event_KeptImages struct {
 	KeptImages *KeptImages `protobuf:"bytes,240,opt,name=kept_images,json=keptImages,proto3,oneof"`
 }
 
+type Event_PortAnswers struct {
+	PortAnswers *PortAnswers `protobuf:"bytes,250,opt,name=port_answers,json=portAnswers,proto3,oneof"`
+}
+
 func (*Event_Hello) isEvent_Body() {}
 
 func (*Event_Instance) isEvent_Body() {}
@@ -2199,6 +2413,8 @@ func (*Event_ImageQuery) isEvent_Body() {}
 
 func (*Event_KeptImages) isEvent_Body() {}
 
+func (*Event_PortAnswers) isEvent_Body() {}
+
 // Prepared answers a Start with prepare_only, when the prefetch succeeds or fails.
 type Prepared struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2210,7 +2426,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_runner_proto_msgTypes[25]
+	mi := &file_runner_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2222,7 +2438,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[25]
+	mi := &file_runner_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2235,7 +2451,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{25}
+	return file_runner_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Prepared) GetId() *InstanceID {
@@ -2264,7 +2480,7 @@ type Fetches struct {
 
 func (x *Fetches) Reset() {
 	*x = Fetches{}
-	mi := &file_runner_proto_msgTypes[26]
+	mi := &file_runner_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2276,7 +2492,7 @@ func (x *Fetches) String() string {
 func (*Fetches) ProtoMessage() {}
 
 func (x *Fetches) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[26]
+	mi := &file_runner_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2289,7 +2505,7 @@ func (x *Fetches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fetches.ProtoReflect.Descriptor instead.
 func (*Fetches) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{26}
+	return file_runner_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Fetches) GetWork() uint64 {
@@ -2317,7 +2533,7 @@ type Fetch struct {
 
 func (x *Fetch) Reset() {
 	*x = Fetch{}
-	mi := &file_runner_proto_msgTypes[27]
+	mi := &file_runner_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2545,7 @@ func (x *Fetch) String() string {
 func (*Fetch) ProtoMessage() {}
 
 func (x *Fetch) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[27]
+	mi := &file_runner_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2558,7 @@ func (x *Fetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fetch.ProtoReflect.Descriptor instead.
 func (*Fetch) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{27}
+	return file_runner_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Fetch) GetDigest() []byte {
@@ -2380,7 +2596,7 @@ type BlobRequest struct {
 
 func (x *BlobRequest) Reset() {
 	*x = BlobRequest{}
-	mi := &file_runner_proto_msgTypes[28]
+	mi := &file_runner_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2608,7 @@ func (x *BlobRequest) String() string {
 func (*BlobRequest) ProtoMessage() {}
 
 func (x *BlobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[28]
+	mi := &file_runner_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2621,7 @@ func (x *BlobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobRequest.ProtoReflect.Descriptor instead.
 func (*BlobRequest) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{28}
+	return file_runner_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *BlobRequest) GetNumber() uint64 {
@@ -2454,7 +2670,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_runner_proto_msgTypes[29]
+	mi := &file_runner_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2466,7 +2682,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[29]
+	mi := &file_runner_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2479,7 +2695,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{29}
+	return file_runner_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Attached) GetChannel() uint64 {
@@ -2525,7 +2741,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_runner_proto_msgTypes[30]
+	mi := &file_runner_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2537,7 +2753,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[30]
+	mi := &file_runner_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2550,7 +2766,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{30}
+	return file_runner_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Hello) GetProtocol() uint32 {
@@ -2701,7 +2917,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_runner_proto_msgTypes[31]
+	mi := &file_runner_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2713,7 +2929,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[31]
+	mi := &file_runner_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2726,7 +2942,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{31}
+	return file_runner_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Alarm) GetCode() string {
@@ -2784,7 +3000,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_runner_proto_msgTypes[32]
+	mi := &file_runner_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2796,7 +3012,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[32]
+	mi := &file_runner_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2809,7 +3025,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{32}
+	return file_runner_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Network) GetRanges() []*Range {
@@ -2844,7 +3060,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_runner_proto_msgTypes[33]
+	mi := &file_runner_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2856,7 +3072,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[33]
+	mi := &file_runner_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2869,7 +3085,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{33}
+	return file_runner_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Range) GetAddress() []byte {
@@ -2911,13 +3127,14 @@ type Instance struct {
 	EditError          string                 `protobuf:"bytes,246,opt,name=edit_error,json=editError,proto3" json:"edit_error,omitempty"`                               // why it does not have the files of the last Start; one line
 	TakesNoEdits       bool                   `protobuf:"varint,247,opt,name=takes_no_edits,json=takesNoEdits,proto3" json:"takes_no_edits,omitempty"`                   // an earlier version has started its container
 	OldProgram         string                 `protobuf:"bytes,260,opt,name=old_program,json=oldProgram,proto3" json:"old_program,omitempty"`                            // the path of an edited program that the container gets only at its next start
+	ImagePorts         []uint32               `protobuf:"varint,250,rep,packed,name=image_ports,json=imagePorts,proto3" json:"image_ports,omitempty"`                    // the TCP ports that its image exposes; at most CheckedPortsMax
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_runner_proto_msgTypes[34]
+	mi := &file_runner_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +3146,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[34]
+	mi := &file_runner_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3159,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{34}
+	return file_runner_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Instance) GetId() *InstanceID {
@@ -3106,6 +3323,13 @@ func (x *Instance) GetOldProgram() string {
 	return ""
 }
 
+func (x *Instance) GetImagePorts() []uint32 {
+	if x != nil {
+		return x.ImagePorts
+	}
+	return nil
+}
+
 // Listing closes the list that follows Hello or List: instances not named do not exist.
 type Listing struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3116,7 +3340,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_runner_proto_msgTypes[35]
+	mi := &file_runner_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3128,7 +3352,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[35]
+	mi := &file_runner_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3141,7 +3365,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{35}
+	return file_runner_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Listing) GetCount() uint32 {
@@ -3162,7 +3386,7 @@ type StartFragment struct {
 
 func (x *StartFragment) Reset() {
 	*x = StartFragment{}
-	mi := &file_runner_proto_msgTypes[36]
+	mi := &file_runner_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +3398,7 @@ func (x *StartFragment) String() string {
 func (*StartFragment) ProtoMessage() {}
 
 func (x *StartFragment) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[36]
+	mi := &file_runner_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +3411,7 @@ func (x *StartFragment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFragment.ProtoReflect.Descriptor instead.
 func (*StartFragment) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{36}
+	return file_runner_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StartFragment) GetData() []byte {
@@ -3213,7 +3437,7 @@ const file_runner_proto_rawDesc = "" +
 	"InstanceID\x12\x19\n" +
 	"\bkey_hash\x18\x01 \x01(\x06R\akeyHash\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x16\n" +
-	"\x06digest\x18\x03 \x01(\x06R\x06digest\"\xc5\x04\n" +
+	"\x06digest\x18\x03 \x01(\x06R\x06digest\"\x82\x05\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12*\n" +
 	"\x05start\x18\x02 \x01(\v2\x12.colloid.ipc.StartH\x00R\x05start\x12'\n" +
@@ -3228,7 +3452,9 @@ const file_runner_proto_rawDesc = "" +
 	"image_uses\x18\xdc\x01 \x01(\v2\x16.colloid.ipc.ImageUsesH\x00R\timageUses\x121\n" +
 	"\apublish\x18\xe6\x01 \x01(\v2\x14.colloid.ipc.PublishH\x00R\apublish\x12;\n" +
 	"\vkeep_images\x18\xf0\x01 \x01(\v2\x17.colloid.ipc.KeepImagesH\x00R\n" +
-	"keepImagesB\x06\n" +
+	"keepImages\x12;\n" +
+	"\vcheck_ports\x18\xfa\x01 \x01(\v2\x17.colloid.ipc.CheckPortsH\x00R\n" +
+	"checkPortsB\x06\n" +
 	"\x04body\"\xaa\x01\n" +
 	"\aPublish\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\bR\x05first\x12\x12\n" +
@@ -3264,7 +3490,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05alone\x18\x03 \x01(\bR\x05alone\x12\x16\n" +
 	"\x06pushed\x18\x04 \x01(\bR\x06pushed\x12\x12\n" +
-	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xb9\x03\n" +
+	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xf7\x03\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -3282,7 +3508,8 @@ const file_runner_proto_rawDesc = "" +
 	"\vroute_ports\x18\xdc\x01 \x03(\rR\n" +
 	"routePorts\x12$\n" +
 	"\rreset_backoff\x18\xdd\x01 \x01(\bR\fresetBackoff\x12\x1c\n" +
-	"\truns_once\x18\xde\x01 \x01(\bR\brunsOnce\"^\n" +
+	"\truns_once\x18\xde\x01 \x01(\bR\brunsOnce\x12<\n" +
+	"\x1aran_elsewhere_unix_seconds\x18\xfa\x01 \x01(\x04R\x17ranElsewhereUnixSeconds\"^\n" +
 	"\x04File\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x18\n" +
@@ -3339,8 +3566,21 @@ const file_runner_proto_rawDesc = "" +
 	"\x04Stop\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12-\n" +
 	"\x12grace_milliseconds\x18\x02 \x01(\rR\x11graceMilliseconds\x12$\n" +
-	"\rprepared_only\x18\xb4\x01 \x01(\bR\fpreparedOnly\"\x06\n" +
-	"\x04List\"\xcf\x04\n" +
+	"\rprepared_only\x18\xb4\x01 \x01(\bR\fpreparedOnly\"c\n" +
+	"\n" +
+	"CheckPorts\x12'\n" +
+	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x16\n" +
+	"\x06serial\x18\x02 \x01(\x04R\x06serial\x12\x14\n" +
+	"\x05ports\x18\x03 \x03(\rR\x05ports\"\x81\x01\n" +
+	"\vPortAnswers\x12'\n" +
+	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x16\n" +
+	"\x06serial\x18\x02 \x01(\x04R\x06serial\x121\n" +
+	"\aanswers\x18\x03 \x03(\v2\x17.colloid.ipc.PortAnswerR\aanswers\"8\n" +
+	"\n" +
+	"PortAnswer\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x12\x16\n" +
+	"\x06status\x18\x02 \x01(\rR\x06status\"\x06\n" +
+	"\x04List\"\x8f\x05\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x05hello\x18\x02 \x01(\v2\x12.colloid.ipc.HelloH\x00R\x05hello\x123\n" +
@@ -3354,7 +3594,8 @@ const file_runner_proto_rawDesc = "" +
 	"\vimage_query\x18\xdc\x01 \x01(\v2\x17.colloid.ipc.ImageQueryH\x00R\n" +
 	"imageQuery\x12;\n" +
 	"\vkept_images\x18\xf0\x01 \x01(\v2\x17.colloid.ipc.KeptImagesH\x00R\n" +
-	"keptImagesB\x06\n" +
+	"keptImages\x12>\n" +
+	"\fport_answers\x18\xfa\x01 \x01(\v2\x18.colloid.ipc.PortAnswersH\x00R\vportAnswersB\x06\n" +
 	"\x04body\"I\n" +
 	"\bPrepared\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x14\n" +
@@ -3413,7 +3654,7 @@ const file_runner_proto_rawDesc = "" +
 	"\tpublished\x18\x03 \x01(\x04R\tpublished\"5\n" +
 	"\x05Range\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xfb\x05\n" +
+	"\x04bits\x18\x02 \x01(\rR\x04bits\"\x9d\x06\n" +
 	"\bInstance\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x120\n" +
@@ -3442,7 +3683,9 @@ const file_runner_proto_rawDesc = "" +
 	"edit_error\x18\xf6\x01 \x01(\tR\teditError\x12%\n" +
 	"\x0etakes_no_edits\x18\xf7\x01 \x01(\bR\ftakesNoEdits\x12 \n" +
 	"\vold_program\x18\x84\x02 \x01(\tR\n" +
-	"oldProgram\"\x1f\n" +
+	"oldProgram\x12 \n" +
+	"\vimage_ports\x18\xfa\x01 \x03(\rR\n" +
+	"imagePorts\"\x1f\n" +
 	"\aListing\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"7\n" +
 	"\rStartFragment\x12\x12\n" +
@@ -3476,7 +3719,7 @@ func file_runner_proto_rawDescGZIP() []byte {
 }
 
 var file_runner_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_runner_proto_goTypes = []any{
 	(ImageUse)(0),         // 0: colloid.ipc.ImageUse
 	(InstanceState)(0),    // 1: colloid.ipc.InstanceState
@@ -3503,68 +3746,76 @@ var file_runner_proto_goTypes = []any{
 	(*Exec)(nil),          // 22: colloid.ipc.Exec
 	(*Copy)(nil),          // 23: colloid.ipc.Copy
 	(*Stop)(nil),          // 24: colloid.ipc.Stop
-	(*List)(nil),          // 25: colloid.ipc.List
-	(*Event)(nil),         // 26: colloid.ipc.Event
-	(*Prepared)(nil),      // 27: colloid.ipc.Prepared
-	(*Fetches)(nil),       // 28: colloid.ipc.Fetches
-	(*Fetch)(nil),         // 29: colloid.ipc.Fetch
-	(*BlobRequest)(nil),   // 30: colloid.ipc.BlobRequest
-	(*Attached)(nil),      // 31: colloid.ipc.Attached
-	(*Hello)(nil),         // 32: colloid.ipc.Hello
-	(*Alarm)(nil),         // 33: colloid.ipc.Alarm
-	(*Network)(nil),       // 34: colloid.ipc.Network
-	(*Range)(nil),         // 35: colloid.ipc.Range
-	(*Instance)(nil),      // 36: colloid.ipc.Instance
-	(*Listing)(nil),       // 37: colloid.ipc.Listing
-	(*StartFragment)(nil), // 38: colloid.ipc.StartFragment
+	(*CheckPorts)(nil),    // 25: colloid.ipc.CheckPorts
+	(*PortAnswers)(nil),   // 26: colloid.ipc.PortAnswers
+	(*PortAnswer)(nil),    // 27: colloid.ipc.PortAnswer
+	(*List)(nil),          // 28: colloid.ipc.List
+	(*Event)(nil),         // 29: colloid.ipc.Event
+	(*Prepared)(nil),      // 30: colloid.ipc.Prepared
+	(*Fetches)(nil),       // 31: colloid.ipc.Fetches
+	(*Fetch)(nil),         // 32: colloid.ipc.Fetch
+	(*BlobRequest)(nil),   // 33: colloid.ipc.BlobRequest
+	(*Attached)(nil),      // 34: colloid.ipc.Attached
+	(*Hello)(nil),         // 35: colloid.ipc.Hello
+	(*Alarm)(nil),         // 36: colloid.ipc.Alarm
+	(*Network)(nil),       // 37: colloid.ipc.Network
+	(*Range)(nil),         // 38: colloid.ipc.Range
+	(*Instance)(nil),      // 39: colloid.ipc.Instance
+	(*Listing)(nil),       // 40: colloid.ipc.Listing
+	(*StartFragment)(nil), // 41: colloid.ipc.StartFragment
 }
 var file_runner_proto_depIdxs = []int32{
 	13, // 0: colloid.ipc.Command.start:type_name -> colloid.ipc.Start
 	24, // 1: colloid.ipc.Command.stop:type_name -> colloid.ipc.Stop
-	25, // 2: colloid.ipc.Command.list:type_name -> colloid.ipc.List
+	28, // 2: colloid.ipc.Command.list:type_name -> colloid.ipc.List
 	15, // 3: colloid.ipc.Command.attach:type_name -> colloid.ipc.Attach
-	38, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
+	41, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
 	12, // 5: colloid.ipc.Command.no_blob:type_name -> colloid.ipc.NoBlob
 	11, // 6: colloid.ipc.Command.host:type_name -> colloid.ipc.Host
 	10, // 7: colloid.ipc.Command.image_uses:type_name -> colloid.ipc.ImageUses
 	4,  // 8: colloid.ipc.Command.publish:type_name -> colloid.ipc.Publish
 	7,  // 9: colloid.ipc.Command.keep_images:type_name -> colloid.ipc.KeepImages
-	5,  // 10: colloid.ipc.Publish.workloads:type_name -> colloid.ipc.Publisher
-	8,  // 11: colloid.ipc.KeepImages.images:type_name -> colloid.ipc.KeepImage
-	0,  // 12: colloid.ipc.ImageUses.uses:type_name -> colloid.ipc.ImageUse
-	2,  // 13: colloid.ipc.Start.id:type_name -> colloid.ipc.InstanceID
-	14, // 14: colloid.ipc.Start.files:type_name -> colloid.ipc.File
-	2,  // 15: colloid.ipc.Attach.id:type_name -> colloid.ipc.InstanceID
-	21, // 16: colloid.ipc.Attach.logs:type_name -> colloid.ipc.Logs
-	22, // 17: colloid.ipc.Attach.exec:type_name -> colloid.ipc.Exec
-	23, // 18: colloid.ipc.Attach.copy:type_name -> colloid.ipc.Copy
-	18, // 19: colloid.ipc.Attach.invoke:type_name -> colloid.ipc.Invoke
-	19, // 20: colloid.ipc.Attach.usage:type_name -> colloid.ipc.Usage
-	20, // 21: colloid.ipc.Attach.resolver:type_name -> colloid.ipc.Resolver
-	16, // 22: colloid.ipc.Attach.blob:type_name -> colloid.ipc.Blob
-	17, // 23: colloid.ipc.Attach.blob_sink:type_name -> colloid.ipc.BlobSink
-	2,  // 24: colloid.ipc.Stop.id:type_name -> colloid.ipc.InstanceID
-	32, // 25: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
-	36, // 26: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
-	37, // 27: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
-	31, // 28: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
-	34, // 29: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
-	30, // 30: colloid.ipc.Event.blob_request:type_name -> colloid.ipc.BlobRequest
-	27, // 31: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
-	28, // 32: colloid.ipc.Event.fetches:type_name -> colloid.ipc.Fetches
-	6,  // 33: colloid.ipc.Event.image_query:type_name -> colloid.ipc.ImageQuery
-	9,  // 34: colloid.ipc.Event.kept_images:type_name -> colloid.ipc.KeptImages
-	2,  // 35: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
-	29, // 36: colloid.ipc.Fetches.fetches:type_name -> colloid.ipc.Fetch
-	33, // 37: colloid.ipc.Hello.alarms:type_name -> colloid.ipc.Alarm
-	35, // 38: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
-	2,  // 39: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
-	1,  // 40: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	25, // 10: colloid.ipc.Command.check_ports:type_name -> colloid.ipc.CheckPorts
+	5,  // 11: colloid.ipc.Publish.workloads:type_name -> colloid.ipc.Publisher
+	8,  // 12: colloid.ipc.KeepImages.images:type_name -> colloid.ipc.KeepImage
+	0,  // 13: colloid.ipc.ImageUses.uses:type_name -> colloid.ipc.ImageUse
+	2,  // 14: colloid.ipc.Start.id:type_name -> colloid.ipc.InstanceID
+	14, // 15: colloid.ipc.Start.files:type_name -> colloid.ipc.File
+	2,  // 16: colloid.ipc.Attach.id:type_name -> colloid.ipc.InstanceID
+	21, // 17: colloid.ipc.Attach.logs:type_name -> colloid.ipc.Logs
+	22, // 18: colloid.ipc.Attach.exec:type_name -> colloid.ipc.Exec
+	23, // 19: colloid.ipc.Attach.copy:type_name -> colloid.ipc.Copy
+	18, // 20: colloid.ipc.Attach.invoke:type_name -> colloid.ipc.Invoke
+	19, // 21: colloid.ipc.Attach.usage:type_name -> colloid.ipc.Usage
+	20, // 22: colloid.ipc.Attach.resolver:type_name -> colloid.ipc.Resolver
+	16, // 23: colloid.ipc.Attach.blob:type_name -> colloid.ipc.Blob
+	17, // 24: colloid.ipc.Attach.blob_sink:type_name -> colloid.ipc.BlobSink
+	2,  // 25: colloid.ipc.Stop.id:type_name -> colloid.ipc.InstanceID
+	2,  // 26: colloid.ipc.CheckPorts.id:type_name -> colloid.ipc.InstanceID
+	2,  // 27: colloid.ipc.PortAnswers.id:type_name -> colloid.ipc.InstanceID
+	27, // 28: colloid.ipc.PortAnswers.answers:type_name -> colloid.ipc.PortAnswer
+	35, // 29: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
+	39, // 30: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
+	40, // 31: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
+	34, // 32: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
+	37, // 33: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
+	33, // 34: colloid.ipc.Event.blob_request:type_name -> colloid.ipc.BlobRequest
+	30, // 35: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
+	31, // 36: colloid.ipc.Event.fetches:type_name -> colloid.ipc.Fetches
+	6,  // 37: colloid.ipc.Event.image_query:type_name -> colloid.ipc.ImageQuery
+	9,  // 38: colloid.ipc.Event.kept_images:type_name -> colloid.ipc.KeptImages
+	26, // 39: colloid.ipc.Event.port_answers:type_name -> colloid.ipc.PortAnswers
+	2,  // 40: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
+	32, // 41: colloid.ipc.Fetches.fetches:type_name -> colloid.ipc.Fetch
+	36, // 42: colloid.ipc.Hello.alarms:type_name -> colloid.ipc.Alarm
+	38, // 43: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
+	2,  // 44: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
+	1,  // 45: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_runner_proto_init() }
@@ -3584,6 +3835,7 @@ func file_runner_proto_init() {
 		(*Command_ImageUses)(nil),
 		(*Command_Publish)(nil),
 		(*Command_KeepImages)(nil),
+		(*Command_CheckPorts)(nil),
 	}
 	file_runner_proto_msgTypes[13].OneofWrappers = []any{
 		(*Attach_Logs)(nil),
@@ -3595,7 +3847,7 @@ func file_runner_proto_init() {
 		(*Attach_Blob)(nil),
 		(*Attach_BlobSink)(nil),
 	}
-	file_runner_proto_msgTypes[24].OneofWrappers = []any{
+	file_runner_proto_msgTypes[27].OneofWrappers = []any{
 		(*Event_Hello)(nil),
 		(*Event_Instance)(nil),
 		(*Event_Listing)(nil),
@@ -3606,6 +3858,7 @@ func file_runner_proto_init() {
 		(*Event_Fetches)(nil),
 		(*Event_ImageQuery)(nil),
 		(*Event_KeptImages)(nil),
+		(*Event_PortAnswers)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3613,7 +3866,7 @@ func file_runner_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_runner_proto_rawDesc), len(file_runner_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   37,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -13,8 +13,6 @@ import (
 	"slices"
 	"strconv"
 	"testing"
-
-	"colloid.net/internal/version"
 )
 
 // recordVariable names the format whose fixtures the tests record before they check them.
@@ -47,8 +45,8 @@ func Each(t *testing.T, name string, record, check func(t *testing.T, path strin
 
 func recordOnce(t *testing.T, format, name string, record func(*testing.T, string)) {
 	t.Helper()
-	if format != strconv.Itoa(version.Format) {
-		t.Fatalf("%s is %q, but this commit writes format %d", recordVariable, format, version.Format)
+	if next := Newest().Format + 1; format != strconv.Itoa(next) {
+		t.Fatalf("%s is %q, but this commit writes format %d", recordVariable, format, next)
 	}
 
 	path := filepath.Join("testdata", format, name)

@@ -31,7 +31,7 @@ func (s *survey) checkJournal() {
 			return d.Name() == s.project.WorkloadName(c.Service()) && d.Spec.Journal == workload.Journal{}
 		}
 		if c.HostConfig.LogConfig.Type == "journald" && slices.ContainsFunc(s.workloads, isSilent) {
-			s.refuseUntil(accept.LocalLogs, "Docker sends the logs of %s to the journal, but the Compose file does not say so\n"+
+			s.refuseUntil(accept.LocalLogs, "journald", "Docker sends the logs of %s to the journal, but the Compose file does not say so\n"+
 				"  To keep that, give the service `logging: {driver: journald}`.", c.Name)
 		}
 	}
