@@ -54,7 +54,7 @@ func TestChangesHaveAuthorsAndRemovedHostsLoseTheirKeys(t *testing.T) {
 		// Bob has no root key.
 		p.handOver("bob")
 		p.shell(as("bob", "colloid cells revoke host2"), "`colloid trust rm link-host2`")
-		p.same("the link's keys", p.shell("colloid trust show | grep -o 'link-host[0-9]'"), "link-host1\nlink-host2\n")
+		p.same("the link's keys", p.shell("colloid trust show 2>/dev/null | grep -o 'link-host[0-9]'"), "link-host1\nlink-host2\n")
 
 		// Signing the state again for a new roster gives old changes no new author.
 		p.same("the events of the drain", p.shell("colloid events | grep -c 'end of its drain'"), "1\n")
