@@ -115,7 +115,7 @@ var ownFileMutants = []mutant{
 	{
 		name:  "own-advice-asks-for-needless-writes",
 		file:  "internal/hostaccess/hostaccess.go",
-		edits: []edit{{"Project: spec.Project, ReadOnly: m.ReadOnly", "Project: spec.Project"}},
+		edits: []edit{{"Project: spec.OriginalProject(), ReadOnly: m.ReadOnly", "Project: spec.OriginalProject()"}},
 		suite: pathPolicy,
 	},
 	{

@@ -32,7 +32,7 @@ var shownFields = map[string]string{
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
 		"WasGood Stopped Release Restoring FromDocker VolumeGroup EveryCell RouteProblem HeldRequests ClosesPorts " +
-		"HasHealthCheck UnhealthyAfterSeconds PortCheck",
+		"HasHealthCheck UnhealthyAfterSeconds PortCheck IsRehearsal",
 	"api.PortCheck":  "State Answers Failure",
 	"api.PortAnswer": "Port Status",
 	"api.InstanceInfo": "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo " +
@@ -46,7 +46,7 @@ var shownFields = map[string]string{
 
 	"api.VolumeStatus": "Name Workloads Replication Capacity FlushSeconds Scrub ScrubBytes " +
 		"State Owner Serving MovingTo Epoch Failover Bytes Factor Replicas Committed AtRisk FailoverAfterSeconds MaxLossSeconds " +
-		"Candidates SnapshotSeconds BackupSeconds LastBackup Losses OnlyLease RoomBytes HistoryBytes",
+		"Candidates SnapshotSeconds BackupSeconds LastBackup Losses OnlyLease IsRehearsal RoomBytes HistoryBytes",
 	"api.VolumeReplica": "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem " +
 		"Damaged Mixed CastingVote Denial InStepUntil LastWrite Stale Diverged AllocatedBytes RetiredBytes",
 	"api.VolumeSnapshot": "Epoch Number Time",
