@@ -36,7 +36,7 @@ func TestWorkGrowsNoFasterThanTheServices(t *testing.T) {
 
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		p.EmptyDirectories()
+		p.Webroots(func(string, string) bool { return false })
 		p.Volumes()
 		blocks, _, err := p.Convert(nil)
 		if err != nil || len(blocks) != count+1 {

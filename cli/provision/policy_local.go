@@ -96,20 +96,20 @@ func openEverywhere(ctx context.Context, a *client.App, helper string) ([]*file,
 		return files, err
 	}
 
-	path := localPolicyPath(a, helper)
+	path, state := localPolicyPath(a, helper)
 	if path == "" {
 		return nil, exit.Errorf(exit.Usage, "found no cluster\n  To create one, run `colloid init localhost`. To use one, run `colloid context set`.")
 	}
 
-	f, err := openLocalFile(ctx, a, path)
+	f, err := openLocalFile(ctx, a, path, state)
 	if errors.Is(err, os.ErrPermission) {
 		return nil, exit.Errorf(exit.Failed, "you may not change %s\n  Repeat the command with sudo.", path)
 	}
 	return []*file{f}, err
 }
 
-func (e *policyEdit) editLocalFile(ctx context.Context, a *client.App, path string) (isWritten bool, err error) {
-	f, err := openLocalFile(ctx, a, path)
+func (e *policyEdit) editLocalFile(ctx context.Context, a *client.App, path, state string) (isWritten bool, err error) {
+	f, err := openLocalFile(ctx, a, path, state)
 	if err != nil {
 		return false, err
 	}

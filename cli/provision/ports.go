@@ -11,7 +11,7 @@ import (
 )
 
 // The defaults of blockd, and of the containers' name server.
-const replicationPort, resolverPort = "12423", 12425
+const replicationPort = "12423"
 
 // describePorts returns the plan's lines about the ports on which a new member will listen. docs/reference/ports.md explains them.
 func (h *plannedHost) describePorts() []string {
@@ -36,7 +36,7 @@ func (h *plannedHost) describePorts() []string {
 
 	lines := []string{
 		"listen on " + between + " for the cluster's other hosts",
-		fmt.Sprintf("use the ports %d and %d for the containers' network, which no firewall needs to open", clusternet.WireGuardPort, resolverPort),
+		fmt.Sprintf("use the ports %d and %d for the containers' network, which no firewall needs to open", clusternet.WireGuardPort, clusternet.ResolverPort),
 	}
 
 	var web []string
