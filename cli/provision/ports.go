@@ -10,7 +10,7 @@ import (
 	"colloid.net/ipc/clusternet"
 )
 
-// The defaults of blockd, and of the containers' name server.
+// replicationPort is blockd's default.
 const replicationPort = "12423"
 
 // describePorts returns the plan's lines about the ports on which a new member will listen. docs/reference/ports.md explains them.
