@@ -31,7 +31,8 @@ func (h housekeepingHost) Unpin(digest image.Digest) { h.s.prefetch.Removed(dige
 // Users returns the workload of each running or pending instance that uses an image or module.
 func (h housekeepingHost) Users(digest image.Digest) (keys []string) {
 	for _, i := range h.s.instances {
-		if i.phase != phaseDenied && i.spec != nil && (i.spec.ImageDigest == digest || i.spec.ImageInRegistry() == digest) {
+		hasImage := i.spec != nil && (i.spec.ImageDigest == digest || i.spec.ImageInRegistry() == digest)
+		if i.phase != phaseDenied && hasImage {
 			keys = append(keys, i.key)
 		}
 	}

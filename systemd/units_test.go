@@ -87,7 +87,7 @@ func TestUnitsAreHardened(t *testing.T) {
 	tenths["console"], tenths["metrics"], tenths["controld"] = 20, 20, 20
 	tenths["blockd"], tenths["mountd"], tenths["guard"] = 20, 50, 50
 	tenths["backup"], tenths["witness"], tenths["edits"] = 20, 15, 30
-	tenths["cron-wait"] = 45
+	tenths["cron-wait"], tenths["update"] = 45, 25
 
 	units, _ := filepath.Glob("colloid-*.service")
 	for _, unit := range units {
@@ -113,6 +113,8 @@ func TestHelpersSeeOnlyListedFiles(t *testing.T) {
 	exempt := []string{"runnerd", "mountd", "guard"}
 	// It reads sources anywhere on the host.
 	exempt = append(exempt, "edits")
+	// It is root's CLI, whose configuration may name a key and a cluster file anywhere.
+	exempt = append(exempt, "update")
 	// It watches the host's mounts.
 	exempt = append(exempt, "cron-wait")
 	// These hold the data and the sockets of other programs, or live directories.

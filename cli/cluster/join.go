@@ -172,7 +172,7 @@ func TokenCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "token",
 		Short: "Print the cluster's join token, or generate one for new hosts",
-		Long: `Prints the token that every member accepts in "colloid connect HOST#TOKEN". Keep it secret: a machine
+		Long: `Prints the token that every member accepts from "colloid connect --join-token-file". Keep it secret: a machine
 that joins can read secrets and run workloads. It is valid until "colloid cluster token rotate" or the next revocation.
 "colloid cluster token create" issues a token that expires.
 
@@ -209,7 +209,7 @@ func LockCommand(a *client.App) *cobra.Command {
 		}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionLock}, func(r api.AdmissionReply) {
-				a.Talk("joining now needs approval, or `colloid connect HOST#TOKEN` with this token:")
+				a.Talk("joining now needs approval, or this token in the file of `colloid connect HOST --join-token-file FILE`:")
 				a.Data("%s", r.Token)
 			})
 		},

@@ -38,7 +38,7 @@ func tokenCreateCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "create",
 		Short: "Issue a join token that expires and can be revoked",
-		Long: `Prints a token for "colloid connect HOST#TOKEN" or --join-token-file. Any number of machines can use it
+		Long: `Prints a token for "colloid connect --join-token-file". Any number of machines can use it
 until it expires, it is revoked, or a cell is revoked.`,
 		Example: "  colloid cluster token create --ttl 1h",
 		Args:    cobra.NoArgs,

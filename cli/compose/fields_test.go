@@ -117,6 +117,7 @@ func convertChanged(original *Project, change func(model reflect.Value)) convers
 
 	p := &Project{Name: NativeName(model.Name), Used: map[string]bool{}, model: model, absolute: original.absolute}
 	p.files = &filetree.Project{Root: "/", Consent: func(string) error { return nil }}
+	p.index = newIndex(p)
 	_, text, _ := p.Convert(nil)
 	builds, _ := p.Builds("")
 	slices.Sort(p.problems)

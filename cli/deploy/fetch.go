@@ -22,7 +22,8 @@ func fetchImages(ctx context.Context, c *Change) {
 	for _, st := range c.Steps {
 		old := client.SpecsIn(c.registers.Get(st.Key))
 		isNewImage := len(old) > 0 && old[0].ImageDigest != st.Spec.ImageDigest
-		if !isNewImage || !st.Result.IsWrite() || st.IsPushed || st.Spec.Runtime != workload.RuntimeOCI {
+		isFromRegistry := st.Spec.Runtime == workload.RuntimeOCI && !st.IsPushed
+		if !isNewImage || !isFromRegistry || !st.Result.IsWrite() {
 			continue
 		}
 

@@ -53,7 +53,8 @@ type Version [16]byte
 
 // IsGone reports whether an error means that a listed file has been removed or replaced.
 func IsGone(err error) bool {
-	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, ErrChanged) || errors.Is(err, safepath.ErrReplaced)
+	isRemoved := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)
+	return isRemoved || errors.Is(err, ErrChanged) || errors.Is(err, safepath.ErrReplaced)
 }
 
 type inode struct{ device, number uint64 }

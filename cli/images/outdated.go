@@ -103,7 +103,8 @@ func checkTags(ctx context.Context, s *client.Session, isSelected func(key strin
 			}
 
 			follows := !isPushed || (record != nil && record.FollowsRegistry())
-			if HasRegistry(spec) && follows && !spec.IsRehearsal && isSelected(stored.Key, spec) {
+			canBeOutdated := HasRegistry(spec) && follows && !spec.IsRehearsal
+			if canBeOutdated && isSelected(stored.Key, spec) {
 				report.check(ctx, tags, client.NameOf(stored.Key), spec, record)
 			}
 		}

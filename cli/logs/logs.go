@@ -448,7 +448,8 @@ func (f *Follower) ended(s *source, err error) {
 
 	isPermanent := isRefused && !refusal.NotFound
 	isLasting := time.Since(s.failing) >= logsFailureDelay && !f.unreachable[s.replica.Info.Cell]
-	if f.Follow && !s.retained && !isPermanent && !isLasting {
+	isRetried := f.Follow && !s.retained
+	if isRetried && !isPermanent && !isLasting {
 		return
 	}
 

@@ -153,7 +153,8 @@ func (f *Follower) noteHosts(replicas []client.Replica) {
 
 		// A suspected host is still asked, but a reader who follows its log should not wait for a verdict.
 		isFollowed := f.Follow && slices.ContainsFunc(slices.Collect(maps.Values(f.sources)), hasStream)
-		isUnreachable := slices.ContainsFunc(replicas, isLost) || (isFollowed && cell.State != api.MemberAlive && cell.State != api.MemberLeaving)
+		isSilent := cell.State != api.MemberAlive && cell.State != api.MemberLeaving
+		isUnreachable := slices.ContainsFunc(replicas, isLost) || (isFollowed && isSilent)
 		switch {
 		case isUnreachable && !f.unreachable[cell.ID]:
 			f.unreachable[cell.ID], f.failed = true, true

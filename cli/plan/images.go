@@ -130,7 +130,8 @@ func (p *planner) isLeftOverJob(d Desired, all []Desired) bool {
 	})
 
 	runsOnce := d.Spec.Job && d.Spec.Schedule == ""
-	return runsOnce && !isAwaited && old != nil && old.ImageDigest == d.Spec.ImageDigest
+	keepsImage := old != nil && old.ImageDigest == d.Spec.ImageDigest
+	return runsOnce && !isAwaited && keepsImage
 }
 
 // settleMarks brings the marks that a step has inherited up to date.

@@ -72,14 +72,14 @@ func (k LinkKeys) deployKeys(s *client.Session) map[string]string {
 		}
 	}
 
-	view, err := s.TrustView(trust.SubjectRoster)
+	roster, err := s.Read()
 	if err != nil {
 		s.App.Talk("warning: cannot read the roster, so the key of the host's docker link may stay valid: %v\n"+
 			"  Look for link-HOST in `colloid trust show`.", err)
 		return keys
 	}
 
-	for _, o := range view.Operators() {
+	for _, o := range roster.Operators() {
 		keys[o.Name] = o.Key.String()
 		if o.Role != trust.RoleDeploy {
 			delete(keys, o.Name)

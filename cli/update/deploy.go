@@ -190,7 +190,8 @@ func (r *run) mayHaveChangedData(a *approval) bool {
 	return slices.ContainsFunc(a.Images, func(image Image) bool {
 		spec := r.history.Stored[image.key(r.history)]
 		writesVolume := slices.ContainsFunc(spec.Volumes, func(v workload.Volume) bool { return !v.ReadOnly })
-		return spec.Job || writesVolume || len(spec.Unreplicated()) > 0 || len(spec.AnonymousVolumes()) > 0
+		hasOtherData := len(spec.Unreplicated()) > 0 || len(spec.AnonymousVolumes()) > 0
+		return spec.Job || writesVolume || hasOtherData
 	})
 }
 

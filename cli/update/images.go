@@ -164,7 +164,8 @@ func (r *run) checkImage(ctx context.Context, tags *images.TagResolver, image Im
 	}
 
 	for _, cell := range r.history.Status.Cells {
-		mayRunThere := cell.State != api.MemberGone && cell.Arch != "" && (spec.Architecture == "" || spec.Architecture == cell.Arch)
+		fitsHost := spec.Architecture == "" || spec.Architecture == cell.Arch
+		mayRunThere := cell.State != api.MemberGone && cell.Arch != "" && fitsHost
 		if mayRunThere && len(next.Architectures) > 0 && !slices.Contains(next.Architectures, cell.Arch) {
 			return exit.Errorf(exit.Failed, "the new image of %s is not available for %s\n%s", image.Workload, cell.Arch, byHand)
 		}

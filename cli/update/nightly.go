@@ -183,7 +183,8 @@ func (r *run) look(ctx context.Context) error {
 		return err
 	}
 
-	if len(r.Images) == 0 && !r.isBroken() && r.record.Problem != nil && !r.keepsOutImage() {
+	hasOldProblem := r.record.Problem != nil && !r.isBroken()
+	if len(r.Images) == 0 && hasOldProblem && !r.keepsOutImage() {
 		r.record.Problem, r.record.Failed = nil, time.Time{}
 	}
 	r.record.observe(r.now(), r.Images, func(image Image) string { return image.key(r.history) })

@@ -228,7 +228,8 @@ func (r *run) noteUpToDate() error {
 // isBroken reports whether production still has the release of an update that has failed there.
 func (r *run) isBroken() bool {
 	problem, current := r.record.Problem, r.history.Current
-	return problem != nil && problem.IsCritical() && (current == nil || current.Outcome != api.ReleaseGood)
+	isGood := current != nil && current.Outcome == api.ReleaseGood
+	return problem != nil && problem.IsCritical() && !isGood
 }
 
 // note saves the record, and tells the cluster what its status shows about the project's updates.

@@ -59,14 +59,17 @@ func isSuccess(a api.PortAnswer) bool { return a.Status/100 == 2 }
 
 // isAsGood reports whether an answer keeps all that an earlier one has shown to work.
 func isAsGood(a, earlier api.PortAnswer) bool {
-	return !earlier.Works() || (a.Keeps(earlier) && (isSuccess(a) || !isSuccess(earlier)))
+	keepsSuccess := isSuccess(a) || !isSuccess(earlier)
+	return !earlier.Works() || (a.Keeps(earlier) && keepsSuccess)
 }
 
 // parseURL reads a value of --url.
 func parseURL(text string) (service string, _ *url.URL, _ error) {
 	service, address, _ := strings.Cut(text, "=")
 	u, err := url.Parse(address)
-	if err != nil || service == "" || u.Hostname() == "" || u.User != nil || (u.Scheme != "http" && u.Scheme != "https") {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	isValid := isHTTP && u.Hostname() != "" && u.User == nil
+	if service == "" || !isValid {
 		return "", nil, exit.Errorf(exit.Usage, "--url is invalid, expected SERVICE=URL without a password, as in web=https://shop.example.com/")
 	}
 	return service, u, nil
@@ -89,7 +92,8 @@ func (r *run) findTargets() (targets []target, _ error) {
 		for _, route := range r.history.Stored[key].Ingress {
 			path := cmp.Or(route.Rule(workload.RuleProbe), route.Path, "/")
 			u, err := url.Parse("https://" + route.Host + path)
-			if err == nil && path != workload.ProbeNone && !route.IsAnsweredByEdge() && !strings.HasPrefix(route.Host, "*.") {
+			isProbed := path != workload.ProbeNone && !route.IsAnsweredByEdge() && !strings.HasPrefix(route.Host, "*.")
+			if err == nil && isProbed {
 				targets = append(targets, target{key, route.Port, *u, &route})
 			}
 		}
@@ -160,7 +164,8 @@ func (r *run) fetch(ctx context.Context, status *api.Status, t target, keyOf fun
 		}
 
 		response := webcheck.Get(ctx, t.request(address))
-		if hop > 0 && response.Status <= api.StatusNotHTTP && t.route == nil && !r.hasPort(t) {
+		isDeadRedirect := hop > 0 && response.Status <= api.StatusNotHTTP
+		if isDeadRedirect && t.route == nil && !r.hasPort(t) {
 			return answer // the redirect was meant for a proxy in front of the project
 		}
 

@@ -44,7 +44,8 @@ func (l *firstListing) try(ctx context.Context) {
 	}
 
 	// A restored project has had an entry on the lost host, whichever account has moved it there.
-	needsListing := (a.Root || l.project.isRestored()) && l.project.isNewToHost(a) && hostsetup.IsLinked(a)
+	mayList := a.Root || l.project.isRestored()
+	needsListing := mayList && l.project.isNewToHost(a) && hostsetup.IsLinked(a)
 	if !needsListing {
 		return
 	}

@@ -54,7 +54,8 @@ func findStoppable(s *client.Session, arguments []string) (found stoppable, err 
 // runs reports whether a workload is neither stopped, nor has exited for good.
 func (s stoppable) runs(key string, spec *workload.Spec) bool {
 	w := client.FindWorkload(s.status, key)
-	hasExited := w != nil && spec.Schedule == "" && (w.State == api.WorkloadEnded || w.State == api.WorkloadFailed)
+	isOver := w != nil && (w.State == api.WorkloadEnded || w.State == api.WorkloadFailed)
+	hasExited := isOver && spec.Schedule == ""
 	return spec.Replicas > 0 && !hasExited
 }
 

@@ -49,7 +49,8 @@ func TiedServices(status *api.Status) (list []Tied) {
 func ImagesOnOneHost(status *api.Status) []api.PushedImage {
 	return slices.DeleteFunc(slices.Clone(status.Images), func(image api.PushedImage) bool {
 		canCopy := func(c api.CellInfo) bool {
-			return c.ID != image.Cells[0] && c.State == api.MemberAlive && !c.Drained && len(c.Runtimes) > 0
+			takesWork := c.State == api.MemberAlive && !c.Drained && len(c.Runtimes) > 0
+			return c.ID != image.Cells[0] && takesWork
 		}
 		return len(image.Workloads) == 0 || len(image.Cells) != 1 || !slices.ContainsFunc(status.Cells, canCopy)
 	})

@@ -213,7 +213,8 @@ func (w *walk) step(name, rest string) (string, error) {
 func (h *Handle) describeLink(link *Handle) (Link, error) {
 	text, err := link.Target()
 	above := h.Info.Sys().(*syscall.Stat_t)
-	isMovable := above.Uid != 0 || above.Mode&0o002 != 0 || (above.Mode&0o020 != 0 && above.Gid != 0)
+	groupMayWrite := above.Mode&0o020 != 0 && above.Gid != 0
+	isMovable := above.Uid != 0 || above.Mode&0o002 != 0 || groupMayWrite
 	return Link{Path: link.Path, Text: text, Owner: link.Owner(), IsMovable: isMovable}, err
 }
 

@@ -512,7 +512,7 @@ func (l *Store) Operators() []Operator {
 
 func (l *Store) entries() (roster []Operator) {
 	for subject, heads := range l.Heads {
-		if !strings.HasPrefix(subject, PrefixOperator) {
+		if !strings.HasPrefix(subject, PrefixOperator) || len(heads) == 0 { // a host's view may be malformed
 			continue
 		}
 		var o Operator

@@ -76,7 +76,8 @@ func (pc *portChecks) releaseOf(view *workloadView) (release uint64, isSettled b
 
 // isChecked reports whether a workload's ports count for its releases.
 func (v *workloadView) isChecked() bool {
-	return v.spec != nil && v.spec.Runtime == workload.RuntimeOCI && !v.spec.Job && !v.spec.Update.SkipsPorts
+	isContainer := v.spec != nil && v.spec.Runtime == workload.RuntimeOCI
+	return isContainer && !v.spec.Job && !v.spec.Update.SkipsPorts
 }
 
 // asker returns the instance whose ports are asked, and its cell. That is the first ready one, and nil if there is none.

@@ -300,7 +300,8 @@ func (p *pool) capacity() int { return min(capacity(p.ipv4), capacity(p.ipv6)) }
 func (p *pool) take(name string, desired lease) (lease, error) {
 	ports := desired.ports
 	l, known := p.leases[name]
-	isSame := slices.Equal(l.ports, ports) && l.owner == desired.owner && l.internal == desired.internal && l.sealed == desired.sealed
+	isEquallyConfined := l.internal == desired.internal && l.sealed == desired.sealed
+	isSame := slices.Equal(l.ports, ports) && l.owner == desired.owner && isEquallyConfined
 	if known && isSame {
 		return l, nil
 	}

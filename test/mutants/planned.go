@@ -64,8 +64,8 @@ var plannedMutants = []mutant{
 	},
 	{
 		name:  "planned-forget-gives-data-up-unasked",
-		file:  "cli/cluster/protections.go",
-		edits: []edit{{"losesProtection || losesData", "losesProtection || (losesData && false)"}},
+		file:  "cli/cluster/cells.go",
+		edits: []edit{{"if !a.Accepted.Names(accept.LoseData, cell.ID) {", "if false {"}},
 		suite: suite{"cli/cluster/commandtest", "TestForgetAsks"},
 	},
 	{

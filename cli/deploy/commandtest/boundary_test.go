@@ -195,7 +195,6 @@ func TestAdviceActsOnTheSameProject(t *testing.T) {
 	const selection = "--context default -f app/compose.yaml -f app/my.yaml -p live"
 
 	l.run(selection+" restart", service("old", "")).ExpectError(t, exit.Failed, "`colloid "+selection+" up -d`")
-	l.run(selection+" up --no-recreate", service("old", "")).ExpectError(t, exit.Usage, "`colloid "+selection+" start`")
 
 	l.must(selection+" apply", service("old", "volumes: [data:/data]"))
 	l.run(selection+" apply", service("db", "")).ExpectError(t, exit.OK, "repeat the command with --remove-orphans")

@@ -305,7 +305,9 @@ func TestEveryGuardHoldsInUp(t *testing.T) {
 		if slices.Contains(yieldToForce, s.code) {
 			s.spares = []string{command + " --force"}
 		}
-		s.before, s.neighbours = asCompose(s.before)
+		var others string
+		s.before, others = asCompose(s.before)
+		s.neighbours += others
 		s.after, _ = asCompose(s.after)
 
 		t.Run(string(s.code), func(t *testing.T) {

@@ -19,7 +19,7 @@ func TestSettingsOfThePreviousFormatDeployDuringAnUpgrade(t *testing.T) {
 	l.Adjust = addOlderHost
 	l.must(apply, service("db", "restart: 'on-failure:2', logging: {driver: none}"))
 
-	if spec := l.Held("spread.shop-db"); spec.RestartLimit != 2 || !spec.DiscardsOutput {
+	if spec := l.Held("stateful.shop-db"); spec.RestartLimit != 2 || !spec.DiscardsOutput {
 		t.Errorf("the cluster has %+v", spec)
 	}
 }
