@@ -168,16 +168,16 @@ func (o Operator) Owns(name string) bool {
 	return name != workload.DefaultNetwork && o.Covers(name+"-")
 }
 
-// mayName checks every name that a deploy key's spec claims.
-func (o Operator) mayName(spec *workload.Spec) error {
-	refuse := func(what, name string) error {
-		return fmt.Errorf("operator %s may not use the %s %s: its names must begin with %s", o.Name, what, name,
-			strings.Join(o.Prefixes, " or "))
-	}
+func (o Operator) refuseName(what, name string) error {
+	return fmt.Errorf("operator %s may not use the %s %s: its names must begin with %s", o.Name, what, name,
+		strings.Join(o.Prefixes, " or "))
+}
 
+// mayJoin checks the networks and the aliases of a deploy key's spec.
+func (o Operator) mayJoin(spec *workload.Spec) error {
 	for _, network := range spec.Networks {
 		if network != workload.DefaultNetwork && !o.Owns(network) {
-			return refuse("network", network)
+			return o.refuseName("network", network)
 		}
 	}
 
@@ -190,35 +190,44 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		// In the operator's own networks, any alias is harmless. Elsewhere, one with a dot could be an Internet name.
 		shared := slices.ContainsFunc(networks, func(network string) bool { return !o.Owns(network) })
 		if shared && (!o.Covers(alias.Name) || strings.Contains(alias.Name, ".")) {
-			return refuse("alias", alias.Name)
+			return o.refuseName("alias", alias.Name)
 		}
+	}
+
+	return nil
+}
+
+// mayName checks every name that a deploy key's spec claims.
+func (o Operator) mayName(spec *workload.Spec) error {
+	if err := o.mayJoin(spec); err != nil {
+		return err
 	}
 
 	// Placement keeps the two workloads apart in both directions, so this could leave another's workload no cell.
 	for _, name := range spec.Avoid {
 		if !o.Covers(name) {
-			return refuse("avoided workload", name)
+			return o.refuseName("avoided workload", name)
 		}
 	}
 
 	// Visitors get that workload's answers, so this could expose any page of another project.
 	for _, auth := range spec.AuthServices() {
 		if !o.Covers(auth.Workload) {
-			return refuse("forward_auth service", auth.Workload)
+			return o.refuseName("forward_auth service", auth.Workload)
 		}
 	}
 
 	if spec.Group != "" && !o.Covers(spec.Group) {
-		return refuse("volumes of group", spec.Group)
+		return o.refuseName("volumes of group", spec.Group)
 	}
 	if spec.Project != "" && !o.Owns(spec.Project) {
-		return refuse("project", spec.Project)
+		return o.refuseName("project", spec.Project)
 	}
 
 	// Compose projects find the volumes of each other by these names. Without a project, a name counts only within its group.
 	for _, v := range spec.Volumes {
 		if spec.Project != "" && !o.Covers(v.Name) {
-			return refuse("volume", v.Name)
+			return o.refuseName("volume", v.Name)
 		}
 	}
 
