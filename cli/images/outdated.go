@@ -145,6 +145,6 @@ func (r *tagReport) print(a *client.App, format client.OutputFormat) error {
 		return err
 	}
 
-	a.Talk("to update a project, run `colloid up -d --pull always` beside its file")
+	a.Talk("to update a project, run `colloid up -d --pull always` beside its file, or `sudo colloid update PROJECT` on a host")
 	return nil
 }

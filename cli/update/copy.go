@@ -111,6 +111,10 @@ func (r *run) copyOf(p *copyPlan, key string) (d restore.Definition, _ error) {
 		return d, err
 	}
 
+	if err := checkHostPaths(original); err != nil {
+		return d, err
+	}
+
 	spec := new(*original)
 	spec.State = workload.State{IsRehearsal: true, Edition: original.Edition, HasImplicitVolumes: original.HasImplicitVolumes}
 	spec.Edit = workload.Edit{}
@@ -211,22 +215,6 @@ func exposedPorts(spec *workload.Spec) (ports []workload.Port) {
 		}
 	}
 	return ports
-}
-
-// emptyHostPaths replaces each writable path of the host by an empty directory.
-func (p *copyPlan) emptyHostPaths(spec *workload.Spec) {
-	mounts := spec.HostMounts
-	spec.HostMounts = nil
-	for _, m := range mounts {
-		if m.ReadOnly {
-			m.NoCreate = true
-			spec.HostMounts = append(spec.HostMounts, m)
-			continue
-		}
-
-		p.emptied = append(p.emptied, m.Path)
-		spec.Container.Tmpfs = append(slices.Clip(spec.Container.Tmpfs), workload.Tmpfs{Path: m.Target})
-	}
 }
 
 // copyVolumes gives a copy volumes of its own, with one replica and as few snapshots as hosts allow.

@@ -12,7 +12,6 @@ import (
 
 	"colloid.net/cli/asroot"
 	"colloid.net/cli/client"
-	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -52,7 +51,7 @@ func (r *run) switchNightly(ctx context.Context) error {
 			"  This command leaves built images and pinned digests alone.", r.Project)
 	}
 
-	if err := hostsetup.GrantUpdates(ctx, r.app, slices.Collect(maps.Values(r.history.Stored)), !r.NoRehearsal); err != nil {
+	if err := r.ensureRights(ctx); err != nil {
 		return err
 	}
 	if !r.NoRehearsal {

@@ -4,13 +4,16 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"colloid.net/cli/asroot"
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
@@ -149,11 +152,26 @@ func (r *run) update(ctx context.Context) error {
 		return nil
 	}
 
+	// A missing right says nothing about the images, so it ends the command before an attempt is recorded.
+	if err := r.ensureRights(ctx); err != nil {
+		return err
+	}
+
 	err = r.approve(ctx)
 	if err == nil {
 		err = r.deployApproved(ctx)
 	}
 	return r.conclude(ctx, err)
+}
+
+// ensureRights lets this host's key update and rehearse the project, or else names the command that does.
+func (r *run) ensureRights(ctx context.Context) (err error) {
+	if err := hostsetup.GrantUpdates(ctx, r.app, slices.Collect(maps.Values(r.history.Stored)), !r.NoRehearsal); err != nil {
+		return err
+	}
+
+	r.registers, err = r.session.ReadAll() // the key may have new limits
+	return err
 }
 
 // approve rehearses the new images, and records that production may get them.

@@ -21,6 +21,7 @@ var otherFiles = map[string]string{
 	"cli/compose/webroots.go":       "only whether a mounted directory has content",
 	"cli/docker/movedlist/":         "the host's list and links",
 	"cli/edits/source.go":           "the recorded sources, whose content it gets from filetree",
+	"cli/update/host_paths.go":      "the types of the files in host paths, which host policy has admitted",
 	"cli/update/record.go":          "the host's records",
 	"cli/edits/host.go":             "the host's records and its pinned key",
 	"cli/asroot/lock_linux.go":      "the host's locks",
