@@ -61,7 +61,8 @@ func (f *imageFlags) load(a *client.App, services []string) (*placedProject, []d
 // record keeps the images that the services have just been pinned to for their next deploy.
 func (f *imageFlags) record(a *client.App, p *placedProject, all []draft) error {
 	for _, d := range all {
-		deployed := digestOrNone(p.stored[cmp.Or(d.basis, d.Key)])
+		stored := p.stored[cmp.Or(d.basis, d.Key)]
+		deployed := digestOrNone(stored)
 		result, text := "unchanged", "is up to date"
 		if d.resolved == nil || d.resolved.Digest == deployed {
 			d.nextImage(a).Forget()
@@ -70,6 +71,9 @@ func (f *imageFlags) record(a *client.App, p *placedProject, all []draft) error 
 				return exit.Errorf(exit.Failed, "record the image of %s: %w", d.Name(), err)
 			}
 			result, text = "updated", fmt.Sprintf("is %.19s, which the next `colloid up` deploys", d.resolved.Digest)
+			if hasFailed(stored, d.resolved.Digest) {
+				text = fmt.Sprintf("is %.19s, which has failed before, so `colloid up` keeps it out", d.resolved.Digest)
+			}
 		}
 
 		a.Result.Add(client.KindImage, d.Spec.Image, result)
@@ -183,4 +187,10 @@ func BuildCommand(a *client.App) *cobra.Command {
 	command.Flags().Bool("no-cache", false, "do not use the builder's cache")
 	command.Flags().StringArrayVar(&variables, "build-arg", nil, "set the build-time variable NAME=VALUE; may be repeated")
 	return command
+}
+
+// hasFailed reports whether a stored spec, which may be nil, marks an image as failed.
+func hasFailed(stored *workload.Spec, image string) bool {
+	digest, isValid := client.ParseDigest(image)
+	return stored != nil && isValid && stored.Marks.Find(digest) != nil
 }

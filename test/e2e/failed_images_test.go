@@ -91,7 +91,7 @@ func TestCronDoesNotUndoARollback(t *testing.T) {
 	s.prints(3, "rollback", "up", "--wait", "-f", s.compose)
 	s.prints(0, "", "rollback", "shop", "--yes", "--wait")
 
-	s.prints(0, "", "pull", "-f", s.compose)
+	s.prints(0, "has failed before", "pull", "-f", s.compose)
 	s.prints(0, "keeps its image", "up", "-d", "-f", s.compose)
 	s.serves("one")
 	s.awaitAlarms(api.AlarmImageKeptOut, 1)

@@ -102,5 +102,5 @@ func updateAlarm(project string, p *api.UpdateProblem) api.Alarm {
 	}
 
 	return api.AlarmUpdateHeld.Warning(project+" keeps its old images: "+p.Text,
-		"For the details, see `journalctl -u colloid-update`, or run `"+cmdline.Format("sudo colloid update %s", project)+"`.")
+		"For the details of a nightly run, see `journalctl -u colloid-update`. To try again, run `"+cmdline.Format("sudo colloid update %s", project)+"`.")
 }
