@@ -69,7 +69,7 @@ func (r *run) switchNightly(ctx context.Context) error {
 	isNotified := func(p api.Protection) bool { return p.Name == api.ProtectionNotifications && len(p.Cells) > 0 }
 	if !slices.ContainsFunc(r.history.Status.Protections, isNotified) {
 		r.app.Talk("warning: no webhook would tell you of a failed update\n" +
-			"  To get notifications, run `colloid cluster policy add notifyd 'webhook ntfy URL'`.")
+			"  To get notifications, run `colloid cluster policy add notifyd 'webhook ntfy ${WEBHOOK_URL}'`, which asks for the URL.")
 	}
 	return nil
 }

@@ -56,6 +56,8 @@ func describeStatement(s *trust.Statement, event *api.Event) string {
 		return either("a transfer to the volume ", "the end of the transfer to the volume ") + rest
 	case prefix == trust.PrefixOperator:
 		return "the key of the operator " + rest
+	case s.Subject == trust.SubjectDeleted:
+		return "a clean-up of old signatures, which changes no workload"
 	case s.Subject == trust.SubjectFreeze:
 		return either("a freeze", "the end of the freeze")
 	}
