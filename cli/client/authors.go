@@ -5,8 +5,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// Authors says who has written each value of a key, as in "anna on host2", or only "host2" without signatures. It is for
-// display, and verifies nothing. status may be nil.
+// Authors says who has written each value of a key, as in "anna on host2", or only "host2" without signatures. The
+// operators are verified, and the hosts' names are not. status may be nil.
 func (s *Session) Authors(status *api.Status, key string, values []api.EntryValue) []string {
 	if status == nil {
 		status = new(api.Status)
@@ -20,14 +20,14 @@ func (s *Session) Authors(status *api.Status, key string, values []api.EntryValu
 		authors[i] = CellName(status, v.Actor)
 	}
 
-	view, err := s.TrustView(key)
+	signed, err := s.Verify(key)
 	if err != nil {
 		return authors // the hosts' names are still of use
 	}
 
 	for i, v := range values {
-		for _, head := range view.Heads[key] {
-			operator, isKnown := view.Entry(head.Signer)
+		for _, head := range signed.Heads[key] {
+			operator, isKnown := signed.Entry(head.Signer)
 			if isKnown && head.Cell.String() == v.Actor && uint64(head.Stamp) == v.Sequence {
 				authors[i] = output.Printable(operator.Name) + " on " + CellName(status, v.Actor)
 			}

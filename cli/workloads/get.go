@@ -57,7 +57,7 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 			return err
 		}
 	} else {
-		fmt.Fprint(a.Output, renderEntries(s, entries))
+		fmt.Fprint(a.Output, renderEntries(entries))
 	}
 
 	if client.InConflict(entries) {
@@ -78,26 +78,19 @@ func revealForEditing(s *client.Session, held *client.Stored) error {
 
 // renderEntries formats a key's values. Conflicting values are commented out so that they cannot be applied by
 // accident.
-func renderEntries(s *client.Session, entries *client.Stored) string {
+func renderEntries(entries *client.Stored) string {
 	var b strings.Builder
 	several := client.InConflict(entries)
-	var authors []string
-	if several {
-		authors = s.Authors(nil, entries.Key, entries.Entries)
-	}
-
-	for i, v := range entries.Entries {
+	for _, v := range entries.Entries {
 		text, err := client.FormatValue(entries.Key, v)
 		if err != nil {
 			fmt.Fprintf(&b, "# %s: invalid specification (%d bytes)\n", client.NameOf(entries.Key), len(v.Value))
 			continue
 		}
 
+		fmt.Fprintf(&b, "# %s: written by cell %s\n", client.NameOf(entries.Key), v.Actor)
 		if several {
-			fmt.Fprintf(&b, "# %s: written by %s\n", client.NameOf(entries.Key), authors[i])
 			text = client.Commented(text)
-		} else {
-			fmt.Fprintf(&b, "# %s: written by cell %s\n", client.NameOf(entries.Key), v.Actor)
 		}
 
 		for _, name := range v.Sealed {
@@ -142,7 +135,7 @@ func exportAll(a *client.App, s *client.Session) error {
 				return err
 			}
 
-			fmt.Fprintln(a.Output, renderEntries(s, held))
+			fmt.Fprintln(a.Output, renderEntries(held))
 			if client.InConflict(held) {
 				deploy.AdviseOnConflict(s, held)
 				code = exit.Conflict
