@@ -126,7 +126,7 @@ func (f *Follower) look(status *api.Status, replicas []client.Replica) {
 		if s == nil {
 			s = &source{replica: r, host: client.HostOf(status, r.Info.Cell), fresh: f.printer.started}
 			f.sources[id] = s
-			if f.printer.started && f.chain == nil {
+			if f.printer.started && f.chain == nil && !r.IsUnreachable() {
 				f.say("%s: now on %s", r.Name(), s.host)
 			}
 		}
