@@ -75,6 +75,18 @@ var defaultsMutants = []mutant{
 		suite: suite{"runnerd", "TestOutputCanBeDiscarded"},
 	},
 	{
+		name:  "unasked-projects-share-a-volume",
+		file:  "cli/plan/guards.go",
+		edits: []edit{{"	{code: CodeSameName, level: LevelRefuse, concerns: isRedefined, refuse: checkSpellings},\n", ""}},
+		suite: suite{"cli/deploy/commandtest", "TestProjectsDoNotShareANameThatTheySpellDifferently"},
+	},
+	{
+		name:  "unasked-task-runs-again",
+		file:  "runnerd/watch.go",
+		edits: []edit{{"i.spec.RestartLimit > 0 || i.runsOnce", "i.spec.RestartLimit > 0"}},
+		suite: suite{"runnerd", "TestATaskRunsOnceUntilItIsKnownAsAService"},
+	},
+	{
 		name:  "defaults-older-layer-returns",
 		file:  "runnerd/backend/oci/left.go",
 		edits: []edit{{"if lastUse < elsewhere &&", "if false &&"}},
