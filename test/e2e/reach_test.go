@@ -118,8 +118,8 @@ func (c reachCase) store() imageStore {
 
 // watchdogDocker starts a container again once the move has stopped it.
 const watchdogDocker = `#!/bin/sh
-[ "$3" != events ] || [ -e /run/watchdog-off ] || /usr/lib/real/docker start site-vault-1 >/dev/null
-exec /usr/lib/real/docker "$@"
+/usr/lib/real/docker "$@" || exit
+[ "$3" != stop ] || [ -e /run/watchdog-off ] || /usr/lib/real/docker start site-vault-1 >/dev/null
 `
 
 func (c reachCase) run(h dockerHost) {
