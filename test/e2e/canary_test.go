@@ -187,7 +187,7 @@ func TestNoPasswordLeaks(t *testing.T) {
 
 	h.step("a failing health check", func() {
 		h.writeProject(1, "work") // the rollback has kept the newer secret, so this is an edit
-		h.operate("colloid exec -T db touch /tmp/sick")
+		h.operate("colloid exec -T db sh -c 'touch /tmp/sick' canary-argument-exec")
 		h.awaitText("su admin -c 'colloid status shop-db' || true", "refused: ")
 		h.wait("the notification", func(context.Context) error {
 			if !strings.Contains(h.notifications(), "refused: ") {

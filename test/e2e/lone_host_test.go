@@ -46,9 +46,9 @@ func startLoneHost(t *testing.T, hosts int) loneHost {
 	l.write("compose.yaml", loneProject)
 
 	l.shell("ssh root@host1 'cat >/etc/backup.key' <id; colloid init root@host1 --packages v1")
-	l.shell(fmt.Sprintf("colloid cluster policy add backup 'destination sftp:admin@%s:/home/admin/backups' 'password secret' "+
-		"'every 24h' 'ssh_key /etc/backup.key' 'ssh_host_key %s'", l.host(2).Address,
-		l.on(l.host(2), "cut -d' ' -f1,2 /etc/ssh/ssh_host_ed25519_key.pub")))
+	l.shell(fmt.Sprintf("COLLOID_BACKUP_PASSWORD=secret colloid backups setup sftp:admin@%s:/home/admin/backups "+
+		"--ssh-key /etc/backup.key --ssh-host-key '%s'; colloid cluster policy add backup 'every 24h'", l.host(2).Address,
+		l.on(l.host(2), "cat /etc/ssh/ssh_host_ed25519_key.pub")))
 	l.shell("colloid images load redis.tar; RELEASE=1 colloid up --wait")
 	return l
 }

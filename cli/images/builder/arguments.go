@@ -10,7 +10,9 @@ import (
 
 // credentialName matches the names of variables that hold a credential or an address. No builder takes a setting from such a
 // variable, as it does from PATH, DOCKER_HOST or LD_PRELOAD.
-var credentialName = regexp.MustCompile(`(?i)^(\w*_)?(TOKEN|PASSWORD|PASSWD|PASS|SECRET|KEY|APIKEY|AUTH|CREDENTIALS|DSN|URL)$`)
+// The list cannot have all other names instead, because the Compose file may be untrusted, and a builder runs many programs.
+var credentialName = regexp.MustCompile(`(?i)^(\w*(TOKEN|PASSWORD|PASSWD|PASSPHRASE|SECRET|APIKEY|SECRET_KEY_BASE)|` +
+	`(\w*_)?(PASS|PW|PAT|KEY|AUTH|CREDENTIALS|LICENSE|DSN|URL|URI)|\w+_PWD)$`)
 
 // withoutCredentials moves the credentials among a build's arguments into environment variables, because every account of the
 // machine can see a command line. Each builder reads the variable NAME for "--build-arg=NAME".

@@ -2,6 +2,7 @@ package builder
 
 import (
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -12,5 +13,18 @@ func TestCredentialsStayOutOfTheBuildersCommandLine(t *testing.T) {
 	}
 	if !slices.Equal(variables, []string{"NPM_TOKEN=a=b"}) {
 		t.Errorf("got the variables %q", []string(variables))
+	}
+}
+
+func TestNoSettingOfABuilderCountsAsACredential(t *testing.T) {
+	for _, name := range strings.Fields("DBPASSWORD SECRET_KEY_BASE MYSQL_PWD github_pat DATABASE_URI") {
+		if !credentialName.MatchString(name) {
+			t.Errorf("%s stays on the command line", name)
+		}
+	}
+	for _, name := range strings.Fields("PWD PATH GIT_ASKPASS SSH_AUTH_SOCK PASSWORD_STORE_DIR DOCKER_AUTH_CONFIG BASH_ENV") {
+		if credentialName.MatchString(name) {
+			t.Errorf("a Compose file can set %s for the builder", name)
+		}
 	}
 }

@@ -16,7 +16,7 @@ export function backups() {
       ['Destination', b => b.destination, {class: 'text'}],
       ['State', b => ui.badge(b.state)],
       ['Last backup', b => backupAge(b.last)],
-    ], ui.empty('backups', 'Backups are not configured', 'Add a destination to the cluster file, and run `colloid cluster apply`.'))),
+    ], ui.empty('backups', 'Backups are not configured', 'Run `colloid backups setup DESTINATION`.'))),
     ui.card('Volumes', ui.table('volumes', store.status.volumes ?? [], [
       ['Volume', v => ui.volumeLink(v), {sort: v => v.name}],
       ['Workloads', v => h('.list', f.usersOf(v).map(name => ui.workloadLink(name)))],
