@@ -137,7 +137,7 @@ func TestInstallRefuses(t *testing.T) {
 	}
 }
 
-// verifyByHand holds the commands of docs/guides/manual-setup.md.
+// verifyByHand holds the commands of docs/reference/cluster.md#verify-a-release.
 const verifyByHand = `
 echo "colloid $(cat release.pub)" >signers
 cd dist

@@ -1,7 +1,7 @@
 // Package clusterfile reads and writes the file that describes a provisioned cluster: its hosts, operators and host
 // policy. The file is meant for version control, so it holds secrets only as references of the form ${NAME}.
 //
-// docs/guides/team.md describes the format.
+// docs/reference/cluster.md describes the format.
 package clusterfile
 
 import (

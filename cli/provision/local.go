@@ -83,7 +83,7 @@ func (c *change) noteMovedProjects() {
 	}
 
 	c.app.Talk("note: your cron jobs and the docker command for moved projects stay on this host, and stop if it fails\n" +
-		"  To run a job from any host, see \"Cron jobs\" in docs/guides/setup.md.")
+		"  To run a job from any host, see docs/guides/from-docker.md#what-stays-on-the-first-host.")
 
 	var registers *client.Registers
 	err := c.app.With(func(s *client.Session) (err error) {

@@ -1,5 +1,5 @@
 # A media server whose settings are replicated, and whose library stays on a NAS. It fails over to any host that has
-# mounted the NAS at /mnt/nas. See docs/guides/paths.md.
+# mounted the NAS at /mnt/nas. See docs/guides/mounts.md.
 #
 #   colloid up --import-from HOST --wait    # or --start-empty
 name: media

@@ -21,24 +21,28 @@ import (
 	"colloid.net/test/e2e/debimage"
 )
 
-// sectionBlocks returns the blocks of code under a third-level heading of a guide.
+// sectionBlocks returns the blocks of code under a heading of a page in docs.
 func sectionBlocks(t *testing.T, page, heading string) (blocks []string) {
-	guide, err := os.ReadFile("../../docs/guides/" + page)
+	guide, err := os.ReadFile("../../docs/" + page)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	_, section, _ := strings.Cut(string(guide), "### "+heading+"\n")
+	_, section, _ := strings.Cut(string(guide), "## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
 	for _, match := range regexp.MustCompile("(?s)```\\w+\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		blocks = append(blocks, match[1])
 	}
+	if len(blocks) == 0 {
+		t.Fatalf("%s has no code below the heading %q", page, heading)
+	}
+
 	return blocks
 }
 
 // withResticAlone returns the guide's commands for a volume. They leave the shell in the directory with the volume's files.
 func withResticAlone(t *testing.T, id, volume string, isSynchronous bool) string {
-	blocks := sectionBlocks(t, "runbooks.md", "Read a backup without Colloid")
+	blocks := sectionBlocks(t, "reference/backups.md", "Read a backup without Colloid")
 	script := fmt.Sprintf("PATH=$PATH:/usr/sbin BACKUP=%s VOLUME=%s\n%s", id, volume, blocks[0])
 	if isSynchronous {
 		return script + blocks[1] + "e2fsck -fn disk.img; cd files\n"
@@ -281,8 +285,8 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	f := startBackups(t, 1)
-	guide := sectionBlocks(t, "backups.md", "A destination that a stolen host cannot erase")
-	guide = append(guide, sectionBlocks(t, "runbooks.md", "An attacker has erased the backups")...)
+	guide := sectionBlocks(t, "reference/backups.md", "A destination that a stolen host cannot erase")
+	guide = append(guide, sectionBlocks(t, "guides/runbooks.md", "An attacker has erased the backups")...)
 	endpoint, mc := f.startMinIO("operator", "private-key")
 
 	asHost := func(script string) error {

@@ -335,7 +335,7 @@ func TestOneHostRecoversByItsOwnAdvice(t *testing.T) {
 		s.check(h.PowerOn(t.Context()))
 
 		script := "cd /root; mkdir -p /mnt/old; mount --bind -o ro / /mnt/old\n"
-		for _, block := range sectionBlocks(t, "runbooks.md", "Get files from a dead host's disk")[1:] {
+		for _, block := range sectionBlocks(t, "guides/runbooks.md", "Get files from a dead host's disk")[1:] {
 			script += block
 		}
 		s.on(h, script+"tar -xOf shop-db-0.tar shop-db/last | grep 'last words'; tar -tvf shop-db-0.tar shop-db/last | grep ' 999/'")

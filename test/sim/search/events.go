@@ -6,7 +6,7 @@ import (
 )
 
 // The time for which an event may interrupt a service, beyond the program's own stop and start. The README promises the
-// first two, and docs/guides/placement.md the others.
+// first two, and docs/reference/placement.md the others.
 const (
 	costPlanned       = 6 * time.Second
 	costFault         = 15 * time.Second

@@ -135,7 +135,7 @@ func TestEveryCaseCanBeReplayedFromItsLine(t *testing.T) {
 }
 
 func TestEveryExceptionIsAKnownLimitation(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/guides/placement.md")
+	page, err := os.ReadFile("../../../docs/reference/placement.md")
 	if err != nil {
 		t.Fatal(err)
 	}
