@@ -118,7 +118,7 @@ func (u *hostUpdate) plan(ctx context.Context, s *client.Session, list movedlist
 	}
 
 	_, isSystem, _ := s.LocalCell() // selectProjects has reported the error
-	u.links = isSystem && len(list) > 0 && !hostsetup.IsLinked(u.app)
+	u.links = isSystem && len(list) > 0 && !movedlist.PlanLinks(u.app.Variable).AreComplete()
 
 	var directories []live.Candidate
 	for _, entry := range list {

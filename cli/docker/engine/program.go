@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 )
 
 // UsualDirectories are where links and Docker's programs may be, although a PATH such as cron's lacks them.
@@ -28,7 +29,8 @@ func Program(name string, getenv func(string) string) (string, error) {
 	}
 
 	for _, candidate := range candidates {
-		if path, err := exec.LookPath(candidate); err == nil {
+		// A diverted program may itself be a symbolic link to a place that now has one of our links.
+		if path, err := exec.LookPath(candidate); err == nil && !IsLink(path) {
 			return path, nil
 		}
 	}
@@ -48,11 +50,35 @@ func PathsOf(name string, directories []string) (all []string) {
 // DivertedSuffix ends the path of a program whose place a link has taken. It is the default of dpkg-divert.
 const DivertedSuffix = ".distrib"
 
-// IsLink reports whether a path is a link to the CLI. That holds also after the CLI has been removed.
+// ForwarderStart begins each script that stands in for a link to the CLI.
+const ForwarderStart = "#!/bin/sh\n# Colloid has put this script here. To undo that, run: sudo colloid moved unlink\n"
+
+// IsLink reports whether a path is a link to the CLI, or a script that stands in for one. That holds also after the CLI has been removed.
 func IsLink(path string) bool {
+	if strings.HasPrefix(StartOf(path), ForwarderStart) {
+		return true
+	}
+
 	target, err := os.Readlink(path)
 	if resolved, resolveErr := filepath.EvalSymlinks(path); resolveErr == nil {
 		target = resolved
 	}
 	return err == nil && filepath.Base(target) == "colloid"
+}
+
+// StartOf returns the first lines of a program, or "" if it cannot be read.
+func StartOf(path string) string {
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+		return "" // opening a pipe would block
+	}
+
+	file, err := os.Open(path)
+	if err != nil {
+		return ""
+	}
+	defer file.Close()
+
+	start := make([]byte, 256)
+	length, _ := file.Read(start)
+	return string(start[:length])
 }

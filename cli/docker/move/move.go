@@ -119,7 +119,7 @@ func (set *Set) review(ctx context.Context, s *client.Session, goal plan.Goal, d
 	}
 
 	for _, m := range set.members {
-		m.proposal.links = m.LinkDocker && !movedlist.PlanLinks(m.app.Variable).AreInstalled()
+		m.proposal.links = m.LinkDocker && !movedlist.PlanLinks(m.app.Variable).AreComplete()
 	}
 	if err := set.show(ctx, p); err != nil || d.DryRun {
 		return p, err

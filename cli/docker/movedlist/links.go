@@ -26,6 +26,7 @@ const WithoutLinks = "scripts that call docker for this project will fail, or re
 // Links are the links that make docker and docker-compose run the CLI.
 type Links struct {
 	directory string
+	local     string   // a directory of downloaded programs that shells search before the links' directory, or ""
 	dpkg      string   // the path of dpkg-divert, or ""
 	names     []string // of the commands to link
 	path      []string // the directories in which shells look for a command
@@ -42,7 +43,7 @@ func PlanLinks(getenv func(string) string) Links {
 		l.dpkg, _ = exec.LookPath("/usr/bin/dpkg-divert")
 	}
 	if l.dpkg != "" {
-		l.directory = "/usr/bin"
+		l.directory, l.local = "/usr/bin", l.directory
 	}
 
 	if slices.ContainsFunc(engine.PathsOf("docker-compose", slices.Concat(l.path, engine.UsualDirectories)), isProgram) {
@@ -68,13 +69,17 @@ func (l Links) AreInstalled() bool {
 	return !slices.ContainsFunc(l.paths(), func(path string) bool { return !engine.IsLink(path) })
 }
 
+// AreComplete reports whether Install has nothing to do.
+func (l Links) AreComplete() bool { return l.AreInstalled() && len(l.downloads()) == 0 }
+
 // Docker returns the path of the link named docker.
 func (l Links) Docker() string { return l.paths()[0] }
 
 // Intercept reports whether a unit that names a program reaches one of the links, once they are installed.
 func (l Links) Intercept(program string) bool {
 	isLink := func(path string) bool {
-		return filetree.IsSame(filepath.Dir(path), l.directory) && slices.Contains(l.names, filepath.Base(path))
+		isOwn := filetree.IsSame(filepath.Dir(path), l.directory) && slices.Contains(l.names, filepath.Base(path))
+		return isOwn || slices.Contains(l.downloads(), path)
 	}
 
 	if !filepath.IsAbs(program) {
@@ -87,17 +92,13 @@ func (l Links) Intercept(program string) bool {
 	}
 
 	// The program may be a symbolic link to the place of ours.
-	target, _ := os.Readlink(program)
-	if !filepath.IsAbs(target) {
-		target = filepath.Join(filepath.Dir(program), target)
-	}
-	return isLink(program) || isLink(target) || engine.IsLink(program)
+	return isLink(program) || isLink(targetOf(program)) || engine.IsLink(program)
 }
 
 // Describe returns the lines of a plan: what Install does, and then the Warnings.
 func (l Links) Describe() []string {
 	line := fmt.Sprintf("link %s to Colloid, which answers for moved projects and passes all other commands to Docker",
-		strings.Join(l.paths(), " and "))
+		strings.Join(slices.Concat(l.paths(), l.downloads()), " and "))
 	return append([]string{line}, l.Warnings()...)
 }
 
@@ -127,7 +128,7 @@ func (l Links) hiding(name string) (programs []string) {
 		// The usual PATH of a login has these directories first, whatever the operator's own has.
 		isUsuallyFirst := l.dpkg != "" && strings.HasPrefix(directory, "/usr/local/")
 		isOwn := filetree.IsSame(path, filepath.Join(l.directory, name))
-		isOtherProgram := !isOwn && !engine.IsLink(path) && isProgram(path)
+		isOtherProgram := !isOwn && !l.Intercept(path) && isProgram(path)
 		isHiding := isOtherProgram && (!isPast || isUsuallyFirst)
 		if isHiding && !slices.Contains(programs, path) {
 			programs = append(programs, path)
@@ -144,7 +145,16 @@ func (l Links) Install(cli string) error {
 			return fmt.Errorf("link %s: %w", path, err)
 		}
 	}
-	return safepath.SyncDirectory(l.directory)
+	if err := safepath.SyncDirectory(l.directory); err != nil {
+		return err
+	}
+
+	for _, path := range l.downloads() {
+		if err := l.installForwarder(path); err != nil {
+			return fmt.Errorf("link %s: %w", path, err)
+		}
+	}
+	return nil
 }
 
 func (l Links) install(path, cli string) error {
@@ -176,6 +186,13 @@ func replaceWith(link func(target, path string) error, target, path string) erro
 // Remove undoes Install, and returns the paths that were links. It needs root.
 func (l Links) Remove() (removed []string, err error) {
 	for _, name := range Names {
+		if path := filepath.Join(l.local, name); l.local != "" && isForwarder(path) {
+			if err := restoreProgram(path); err != nil {
+				return removed, fmt.Errorf("unlink %s: %w", path, err)
+			}
+			removed = append(removed, path)
+		}
+
 		path := filepath.Join(l.directory, name)
 		if !engine.IsLink(path) {
 			continue
@@ -194,7 +211,11 @@ func (l Links) remove(path string) error {
 	if err := l.divert("--remove", path); err != nil {
 		return err
 	}
+	return restoreProgram(path)
+}
 
+// restoreProgram puts back the program whose place a link has taken.
+func restoreProgram(path string) error {
 	err := os.Rename(path+engine.DivertedSuffix, path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return os.Remove(path)

@@ -3,7 +3,6 @@ package movedlist
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,18 +13,24 @@ import (
 	"colloid.net/internal/cmdline"
 )
 
-// CheckSudo returns an error, with its remedy, if `sudo docker` would reach Docker's own program even with the links installed.
-// `sudo docker compose stop` would then succeed, and stop nothing.
+// CheckSudo returns an error, with its remedy, if sudo would reach Docker's own docker or docker-compose even with the links
+// installed. `sudo docker compose stop` would then succeed, and stop nothing.
 func (l Links) CheckSudo(ctx context.Context, root *asroot.Runner) error {
 	// Without a secure_path, sudo searches its caller's PATH.
 	output, err := root.Output(ctx, "env", "PATH="+asroot.SystemPath, "sudo", "-n", "printenv", "PATH")
 	if err != nil {
 		return ctx.Err() // the host has no sudo that works
 	}
-	return l.checkSudoPath(strings.TrimSpace(string(output)))
+
+	for _, name := range l.names {
+		if err := l.checkSudoPath(name, strings.TrimSpace(string(output))); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-func (l Links) checkSudoPath(securePath string) error {
+func (l Links) checkSudoPath(name, securePath string) error {
 	directories := filepath.SplitList(securePath)
 	isOwn := func(directory string) bool { return filetree.IsSame(directory, l.directory) }
 	own := slices.IndexFunc(directories, isOwn)
@@ -33,30 +38,19 @@ func (l Links) checkSudoPath(securePath string) error {
 		directories = directories[:own]
 	}
 
-	earlier := engine.PathsOf("docker", directories)
+	earlier := engine.PathsOf(name, directories)
 	at := slices.IndexFunc(earlier, isProgram)
 	if at < 0 || l.Intercept(earlier[at]) {
 		return nil
 	}
 
-	// A script that hides the link is usually a wrapper around it. Warnings names that script.
-	if own >= 0 && isScript(earlier[at]) {
+	// Warnings names a wrapper that hides the link.
+	if own >= 0 && isWrapper(earlier[at]) {
 		return nil
 	}
 
 	setting := fmt.Sprintf(`Defaults secure_path="%s:%s"`, l.directory, securePath)
-	return fmt.Errorf("`sudo docker` would run %s, and not Colloid's link %s, so it could not stop or update a moved project\n"+
-		"  Make sudo look there first: run `%s`.", earlier[at], l.Docker(), cmdline.Format("echo %s | sudo tee /etc/sudoers.d/colloid", setting))
-}
-
-func isScript(path string) bool {
-	file, err := os.Open(path)
-	if err != nil {
-		return false
-	}
-	defer file.Close()
-
-	var start [2]byte
-	_, err = file.Read(start[:])
-	return err == nil && string(start[:]) == "#!"
+	return fmt.Errorf("`sudo %s` would run %s, and not Colloid's link %s, so it could not stop or update a moved project\n"+
+		"  Make sudo look there first: run `%s`.", name, earlier[at], filepath.Join(l.directory, name),
+		cmdline.Format("echo %s | sudo tee /etc/sudoers.d/colloid", setting))
 }
