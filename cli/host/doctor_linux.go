@@ -111,6 +111,9 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 
 	if managed {
 		findings = append(findings, doctor.Units()...)
+		for _, h := range launcher.Helpers {
+			findings = append(findings, doctor.Capabilities(h.Name, h.Capabilities, h.User != "")...)
+		}
 	}
 
 	host := doctor.Host{Files: os.DirFS("/"), Port: PortDefault, Directory: paths.DefaultDirectory(a.Root, a.Variable)}

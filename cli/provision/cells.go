@@ -149,14 +149,13 @@ hosts and their settings, so keep it in version control.
 				return err
 			}
 
-			defer c.noteDocker()
+			c.warnOfRemoteDocker()
 			if o.dryRun {
 				return nil
 			}
 
 			a.Data("The cluster is ready. The current context is now %s.\n"+
-				"The cluster file is %s. Keep it in version control.\n"+
-				"Next, deploy a project with `colloid up -d`.", name, c.path)
+				"The cluster file is %s. Keep it in version control.\n%s", name, c.path, c.nextStep())
 			return a.UpdateContexts(func(contexts *client.Contexts) error {
 				contexts.Current = name
 				return nil

@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
@@ -107,16 +108,30 @@ func (c *change) noteMovedProjects() {
 	}
 }
 
-// noteDocker names the hosts whose Docker may have a project to move. Only a command on such a host can find that project.
-func (c *change) noteDocker() {
+// hasLocalDocker reports whether this machine is a host whose Docker may have a project to move.
+func (c *change) hasLocalDocker() bool {
+	return slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool { return c.hasDocker(entry) && c.target.IsLocal(entry.Destination) })
+}
+
+func (c *change) hasDocker(entry *clusterfile.Host) bool {
+	h := c.hosts[entry]
+	return h != nil && h.facts["docker_data"] != ""
+}
+
+// warnOfRemoteDocker names the other machines whose Docker may have a project to move. Only a command on such a host can find that project.
+func (c *change) warnOfRemoteDocker() {
 	for _, entry := range c.file.Hosts {
-		switch h := c.hosts[entry]; {
-		case h == nil || h.facts["docker_data"] == "":
-		case c.target.IsLocal(entry.Destination):
-			c.app.Talk("This host has Docker. To move a project with its data, run `colloid up` in the project's directory.")
-		default:
+		if c.hasDocker(entry) && !c.target.IsLocal(entry.Destination) {
 			c.app.Talk("warning: %s has Docker's data, and a deploy from this machine starts without that data\n"+
 				"  To keep a project's data, follow the guide \"Move a project from Docker\" (docs/guides/from-docker.md).", entry.Destination)
 		}
 	}
+}
+
+// nextStep returns the last line of init.
+func (c *change) nextStep() string {
+	if c.hasLocalDocker() {
+		return "Next, run `colloid up` in a project's directory. If Docker runs that project, the command moves it with its data."
+	}
+	return "Next, deploy a project with `colloid up -d`."
 }

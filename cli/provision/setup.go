@@ -188,7 +188,7 @@ func (h newcomer) enter(ctx context.Context, files []*file, isFirst bool) error 
 	if err := h.awaitPin(ctx, h.session, h.change.file.Root, isFirst); err != nil {
 		return err
 	}
-	if err := h.doctor(ctx); err != nil || isFirst {
+	if err := h.doctor(ctx, h.irrelevantChecks()); err != nil || isFirst {
 		return err
 	}
 
@@ -196,6 +196,20 @@ func (h newcomer) enter(ctx context.Context, files []*file, isFirst bool) error 
 		return h.failure("join the cluster", err)
 	}
 	return nil
+}
+
+// irrelevantChecks returns the checks of `colloid doctor` whose findings a new host's operator need not act on.
+func (h newcomer) irrelevantChecks() []string {
+	checks := []string{"cell"} // it repeats the cluster's alarms, which a new host may be meant to clear
+	if len(h.change.file.Hosts) > 1 {
+		return checks
+	}
+
+	// A move knows Docker's ports and the operator's own rules, and offers to add exactly the rules that are missing.
+	if h.change.hasLocalDocker() {
+		checks = append(checks, "firewall")
+	}
+	return append(checks, "peers")
 }
 
 // bootstrap makes a single cell the file's cluster, and signs its state unless that was signed before.
@@ -301,7 +315,7 @@ func (m *machine) connect() (*client.Session, *api.Status, error) {
 }
 
 // doctor prints the findings of `colloid doctor` about the host, and fails if it cannot run workloads.
-func (m *machine) doctor(ctx context.Context) error {
+func (m *machine) doctor(ctx context.Context, ignored []string) error {
 	text, err := m.run(ctx, nil, "colloid doctor -o json")
 	var findings []struct{ Check, Level, Text, Fix string }
 	if decodeErr := json.Unmarshal([]byte(text), &findings); decodeErr != nil {
@@ -310,8 +324,7 @@ func (m *machine) doctor(ctx context.Context) error {
 
 	failed := false
 	for _, f := range findings {
-		// The check "cell" repeats the cluster's alarms, which a new host may be meant to clear.
-		if f.Level == "ok" || f.Check == "cell" {
+		if f.Level == "ok" || slices.Contains(ignored, f.Check) {
 			continue
 		}
 		m.app.Talk("%s: %s: %s\n  Fix: %s", m.destination, f.Level, f.Text, strings.ReplaceAll(f.Fix, "\n", "\n  "))

@@ -73,6 +73,9 @@ var (
 		CHECKPOINT_RESTORE`)
 )
 
+// LinuxCapabilityName returns the name of a capability that the kernel has, such as CAP_KILL for 5.
+func LinuxCapabilityName(number uintptr) string { return "CAP_" + linuxCapabilities[number] }
+
 // Resource returns the RLIMIT_ number of the limit, or -1 if its name is unknown.
 func (u Ulimit) Resource() int { return slices.Index(ulimitNames, u.Name) }
 

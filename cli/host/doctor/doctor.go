@@ -83,12 +83,12 @@ func (h Host) Check() (findings []Finding) {
 		name string
 		run  func(report) (summary string)
 	}{
-		{"kernel", h.kernel}, {"cgroups", h.cgroups}, {"firewall", h.firewall},
+		{"kernel", h.kernel}, {"cgroups", h.cgroups}, {"firewall", h.firewall}, {"peers", h.peers},
 		{"mtu", h.mtu}, {"port", h.port}, {"disk", h.disk}, {"dm-crypt", h.encryption}, {"volumes", h.syncVolumes},
 	} {
 		before := len(findings)
 		summary := c.run(func(level, text, fix string) { findings = append(findings, Finding{c.name, level, text, fix}) })
-		if len(findings) == before {
+		if len(findings) == before && summary != "" {
 			findings = append(findings, Finding{c.name, OK, summary, ""})
 		}
 	}

@@ -20,11 +20,8 @@ func (h Host) firewall(add report) string {
 
 	known := firewalls.Loaded()
 	for _, f := range known {
-		fix := "unless you have done so, run:\n" + f.Allow
-		if open := firewalls.OpenPort([]firewalls.Firewall{f}, fmt.Sprintf("%d/udp", h.Port)); open != "" {
-			fix += "\n" + open + "\nand open each public port in the same way, and 80/tcp and 443/tcp on an edge"
-		}
-		add(Warn, f.Name+" drops the traffic of containers by default", fix)
+		add(Warn, f.Name+" drops the traffic of containers by default", "unless you have done so, run:\n"+withSudo(f.Allow)+
+			"\nand open each public port, as with `"+withSudo(firewalls.OpenPort([]firewalls.Firewall{f}, "443/tcp"))+"`")
 	}
 
 	if firewalls.DockerUserCanDrop() {
@@ -70,6 +67,18 @@ func (h Host) firewall(add report) string {
 
 	return "no chain drops traffic by default"
 }
+
+// peers reports the firewall programs that keep the cluster's other hosts out.
+func (h Host) peers(add report) string {
+	for _, f := range firewalls.Loaded() {
+		open := firewalls.OpenPort([]firewalls.Firewall{f}, fmt.Sprintf("%d/udp", h.Port))
+		add(Warn, f.Name+" keeps other hosts out by default", "if the cluster has several hosts, run `"+withSudo(open)+"`")
+	}
+	return ""
+}
+
+// withSudo puts sudo before each of some simple commands, which semicolons separate.
+func withSudo(commands string) string { return "sudo " + strings.ReplaceAll(commands, "; ", "; sudo ") }
 
 // dropsByDefault reports whether a chain has a drop policy, or ends in an unconditional drop or reject.
 func dropsByDefault(conn *nftables.Conn, c *nftables.Chain) bool {

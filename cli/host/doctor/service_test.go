@@ -3,7 +3,10 @@ package doctor
 import (
 	"net/netip"
 	"os"
+	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
 )
@@ -19,6 +22,27 @@ func TestFailedUnitsAreReported(t *testing.T) {
 	} {
 		if got := append(unitFindings(line), Finding{})[0]; got.Level != want {
 			t.Errorf("%s: got %+v", line, got)
+		}
+	}
+}
+
+func TestDroppedCapabilitiesAreNamed(t *testing.T) {
+	const both, one = "cap_net_raw cap_bpf\n", "cap_net_raw\n"
+	for _, c := range []struct {
+		state, bounding, ambient string
+		hasUser                  bool
+		want                     string
+	}{
+		{"loaded\n", both, both, true, ""},
+		{"loaded\n", one, both, true, "CAP_BPF"},
+		{"loaded\n", both, one, true, "CAP_BPF"},
+		{"loaded\n", both, "\n", false, ""},
+		{"loaded\n", "\n", "\n", false, "CAP_NET_RAW CAP_BPF"},
+		{"masked\n", both, "\n", true, ""},
+	} {
+		properties := "CapabilityBoundingSet=" + c.bounding + "AmbientCapabilities=" + c.ambient + "LoadState=" + c.state
+		if got := droppedCapabilities(properties, []uintptr{unix.CAP_NET_RAW, unix.CAP_BPF}, c.hasUser); strings.Join(got, " ") != c.want {
+			t.Errorf("%+v: got %q", c, got)
 		}
 	}
 }
