@@ -17,9 +17,11 @@ import (
 	"github.com/vishvananda/netlink"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/bpfd/firewall"
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/wgworker"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/notice"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/bpfpb"
@@ -298,6 +300,36 @@ func TestUnusablePolicyKeepsTunnelsAndAdmitsNothing(t *testing.T) {
 	h.expectTunnel("10.127.0.9/32 10.64.1.0/32 10.64.1.1/32 10.64.2.0/24 10.64.3.0/24 198.19.255.1/32")
 	setPolicy("tunnel none")
 	h.expectTunnel("")
+}
+
+func TestDeletedRulesAreRestoredWithANotice(t *testing.T) {
+	h := newHost(t, "10.64.1.0")
+	h.configure(h)
+	tick := func() error {
+		h.network.scanned = time.Time{} // the periodic repair is due
+		h.network.tick(false)
+		return h.network.failure
+	}
+	hasNotice := func() bool {
+		return slices.ContainsFunc(h.network.notices.List(), func(n notice.Notice) bool { return strings.Contains(n.Hint, "flush ruleset") })
+	}
+
+	h.must(tick)
+	if hasNotice() {
+		t.Fatal("bpfd reports the loss of rules that are in place")
+	}
+
+	h.must(firewall.Remove)
+	h.must(tick)
+	if !hasNotice() {
+		t.Errorf("the notices are %v", h.network.notices.List())
+	}
+	h.must(func() error {
+		if lost, err := h.network.rules.Lost(); lost || err != nil {
+			return fmt.Errorf("the rules are still missing: %v", err)
+		}
+		return nil
+	})
 }
 
 func TestLargeCluster(t *testing.T) {

@@ -23,6 +23,7 @@ import (
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/runnerdtest"
 )
@@ -30,8 +31,9 @@ import (
 // operatorHost is a host with a registry that its policy lists and a socket for operators.
 type operatorHost struct {
 	*host
-	registry *imagetest.Registry
-	socket   string
+	registry   *imagetest.Registry
+	socket     string
+	supervisor *runnerd.Supervisor
 }
 
 func newOperatorHost(t *testing.T, more string) *operatorHost {
@@ -45,7 +47,8 @@ func newOperatorHost(t *testing.T, more string) *operatorHost {
 	h.writePolicy(fmt.Sprintf("registry %s { private true; ca %s }\n", h.registry.Host, certificates) +
 		strings.ReplaceAll(more, "HOST", h.registry.Host))
 	h.socket = filepath.Join(filepath.Dir(h.policy), operator.SocketName)
-	if err := h.open().ServeOperators(h.socket); err != nil {
+	h.supervisor = h.open()
+	if err := h.supervisor.ServeOperators(h.socket); err != nil {
 		t.Fatal(err)
 	}
 

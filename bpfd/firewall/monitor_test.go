@@ -2,7 +2,10 @@ package firewall
 
 import (
 	"os/exec"
+	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv/netnstest"
 	"colloid.net/ipc/bpfpb"
@@ -35,5 +38,31 @@ func TestFirewallThatDropsForwardedTrafficIsCritical(t *testing.T) {
 	c.host.Do(check)
 	if !alarm.GetCritical() {
 		t.Errorf("got %v, want a critical alarm", alarm)
+	}
+}
+
+func TestAMonitorWithoutCountersSaysSo(t *testing.T) {
+	c := newCell(t)
+	var alarm *bpfpb.Alarm
+	c.host.Do(func() error {
+		// Capabilities belong to a thread. Without them, the kernel refuses the monitor's table.
+		header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+		var all [2]unix.CapUserData
+		if err := unix.Capget(&header, &all[0]); err != nil {
+			return err
+		}
+
+		none := all
+		none[0].Effective = 0
+		if err := unix.Capset(&header, &none[0]); err != nil {
+			return err
+		}
+
+		alarm = new(Monitor).Check(c.config)
+		return unix.Capset(&header, &all[0])
+	})
+
+	if !strings.Contains(alarm.GetText(), "cannot tell whether a firewall") {
+		t.Errorf("got %v", alarm)
 	}
 }

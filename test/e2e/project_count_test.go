@@ -2,9 +2,9 @@ package e2e
 
 import (
 	"fmt"
-	"os"
+	"strings"
 	"testing"
-	"text/tabwriter"
+	"time"
 
 	"colloid.net/internal/testenv"
 )
@@ -28,21 +28,56 @@ done
 wait
 test $(colloid ps --all-projects | grep -c '^p[0-9]*-web') = $((%[1]d + 4))`
 
-// countedCommands run in the directory of the first project.
+// countedCommands run in the directory of the first project, and leave it as they found it.
 var countedCommands = []string{
 	"status", "status -o json", "ls", "ps", "ps --all-projects", "cells", "volumes", "images", "events", "releases", "network ingress", "doctor",
-	"config", "logs web", "exec -T web true", "top", "up --dry-run", "up -d", "restart", "stop", "start", "volumes snapshot p1-data",
-	"trust show", "cluster diff", "down", "up -d --force-recreate",
+	"config", "logs web", "exec -T web true", "top", "up --dry-run", "up -d", "trust show", "cluster diff", "volumes snapshot p1-data",
+	"restart", "stop; colloid start", "down; colloid up -d", "up -d --force-recreate",
 }
 
-// countScript prints the CPU time in microseconds that a command takes in the CLI, and meanwhile in meshd.
-const countScript = `cd p1
-used() { sed -n 's/^usage_usec //p' /sys/fs/cgroup/colloid.slice/colloid-meshd.service/cpu.stat; }
-before=$(used)
-cli=$(bash -c 'TIMEFORMAT="%%3U %%3S"; time colloid %s >../output 2>&1 </dev/null || [ $? = 3 ]' 2>&1) || cat ../output
-echo "$cli $(($(used) - before))"`
+// daemonsTime defines a shell function that prints the microseconds of CPU time that all of Colloid's units have used.
+// The containers' cgroups are elsewhere.
+const daemonsTime = `used() { sed -n 's/^usage_usec //p' /sys/fs/cgroup/colloid.slice/cpu.stat; }
+`
 
-// TestBenchmarkCommandsAmongProjects prints the CPU time of each command on a host with 10 projects, and with 100.
+// countScript prints the seconds that some runs of a script take: elapsed, and as user and system time. It then prints the microseconds
+// of the daemons. The last second lets them finish what the script has set off.
+const countScript = daemonsTime + `cd p1
+before=$(used)
+bash -ec 'TIMEFORMAT="%%3R %%3U %%3S"; time { for run in $(seq %d); do (set -e; %s) >../output 2>&1 </dev/null; done; sleep 1; }' || { cat ../output; false; }
+echo $(($(used) - before))`
+
+// cpuTimes is the cost of one run of a script.
+type cpuTimes struct{ elapsed, cli, daemons time.Duration }
+
+func measureCPU(h dockerHost, runs int, script string) cpuTimes {
+	var elapsed, user, system, daemons float64
+	_, err := fmt.Sscan(h.asRoot(fmt.Sprintf(countScript, runs, script)), &elapsed, &user, &system, &daemons)
+	h.check(err)
+
+	each := func(seconds float64) time.Duration {
+		return time.Duration(seconds * float64(time.Second) / float64(runs))
+	}
+	return cpuTimes{elapsed: each(elapsed), cli: each(user + system), daemons: each(daemons / 1e6)}
+}
+
+// measureCommands returns the times of countedCommands, without the work that the daemons do anyway. idle is that work's share of a core.
+func measureCommands(h dockerHost) (all []cpuTimes, idle float64) {
+	h.asRoot("cd p1; colloid up --wait; sleep 30") // until the last release has passed its checks
+	rest := measureCPU(h, 1, "sleep 30")
+	idle = rest.daemons.Seconds() / rest.elapsed.Seconds()
+
+	for _, command := range countedCommands {
+		// The status 3 reports an alarm, such as that of the missing backups.
+		times := measureCPU(h, 10, "colloid "+command+" || [ $? = 3 ]")
+		times.daemons = max(0, times.daemons-time.Duration(idle*float64(times.elapsed)))
+		all = append(all, times)
+	}
+	return all, idle
+}
+
+// TestBenchmarkCommandsAmongProjects prints the CPU time of each command on a host with 10 projects, and with 100. It fails if one
+// grows faster than the projects. At the end, it cuts the host's power.
 func TestBenchmarkCommandsAmongProjects(t *testing.T) {
 	testenv.Suite(t, "bench-scale")
 	h := startUbuntuHost(t)
@@ -51,27 +86,47 @@ func TestBenchmarkCommandsAmongProjects(t *testing.T) {
 	h.asRoot("colloid images push box:1")
 	h.writeFile("compose.yaml", countedProject)
 
-	rows := make([]string, len(countedCommands))
 	deployed := 0
-	for _, count := range []int{10, 100} {
+	growTo := func(count int) {
 		for ; deployed < count; deployed += 5 {
 			h.asRoot(fmt.Sprintf(deployFive, deployed+1))
 		}
+	}
 
-		for i, command := range countedCommands {
-			var user, system, meshd float64
-			output := h.asRoot(fmt.Sprintf(countScript, command))
-			if _, err := fmt.Sscan(output, &user, &system, &meshd); err != nil {
-				t.Errorf("%s: %s", command, output)
-			}
-			rows[i] += fmt.Sprintf("\t%.0f\t%.0f", 1000*(user+system), meshd/1000)
+	growTo(10)
+	few, idleWithFew := measureCommands(h)
+	growTo(100)
+	many, idleWithMany := measureCommands(h)
+
+	fmt.Println("| Command | CLI at 10 | Daemons at 10 | CLI at 100 | Daemons at 100 | Growth |\n|---|---|---|---|---|---|")
+	for i, command := range countedCommands {
+		growth := float64(many[i].cli+many[i].daemons) / float64(few[i].cli+few[i].daemons)
+		fmt.Printf("| `%s` | %d | %d | %d | %d | %.1f |\n", strings.ReplaceAll(command, "; colloid ", "`, and `"),
+			few[i].cli.Milliseconds(), few[i].daemons.Milliseconds(), many[i].cli.Milliseconds(), many[i].daemons.Milliseconds(), growth)
+		if growth > 10 {
+			t.Errorf("%s grows faster than the projects", command)
 		}
 	}
+	fmt.Printf("At rest, the daemons use %.1f %% of a core at 10 projects, and %.1f %% at 100.\n", 100*idleWithFew, 100*idleWithMany)
 
-	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "CPU MS\tCLI AT 10\tMESHD AT 10\tCLI AT 100\tMESHD AT 100")
-	for i, command := range countedCommands {
-		fmt.Fprintln(table, command+rows[i])
+	checkNoDaemonRestarted(h)
+	timePowerCut(h, deployed)
+	checkNoDaemonRestarted(h)
+}
+
+func checkNoDaemonRestarted(h dockerHost) {
+	h.same("the daemons that systemd has restarted", h.on(h.Host, "systemctl show -p Id,NRestarts 'colloid-*.service' | grep -B1 -A1 'NRestarts=[^0]' || true"), "")
+}
+
+// timePowerCut prints how long after a power cut the first site answers, and how long until all do.
+func timePowerCut(h dockerHost, projects int) {
+	h.check(h.PowerOff())
+	began := time.Now()
+	h.check(h.PowerOn(h.t.Context()))
+
+	for _, wanted := range []int{1, projects} {
+		h.awaitText(fmt.Sprintf("test $(colloid ps --all-projects | grep -c '^p[0-9]*-web.* ready') -ge %d", wanted), "")
+		fmt.Printf("%d of %d services are ready %.0f s after the power returns.\n", wanted, projects, time.Since(began).Seconds())
 	}
-	table.Flush()
+	h.shell(fmt.Sprintf("for n in $(seq %d); do curl -fsSm 30 -H \"Host: p$n.test\" %s; done", projects, h.Address))
 }

@@ -2,6 +2,8 @@ package e2e
 
 import (
 	"fmt"
+	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -10,8 +12,11 @@ import (
 	"strings"
 	"testing"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
+	"colloid.net/test/e2e/debimage"
 )
 
 // ubuntuStore is that of a host that imitates Ubuntu.
@@ -42,19 +47,28 @@ const quickStartWithDatabase = `services:
   db: {` + boxService + `}
 `
 
+const nameServerProject = `services:
+  dns:
+    image: dnsmasq:1
+    command: dnsmasq --no-daemon --no-resolv --no-hosts --local=/lan/ --host-record=printer.lan,192.0.2.9
+    ports: ["53:53", "53:53/udp"]
+`
+
 // The host's own network lies within the range from which Colloid takes the containers' addresses.
 func TestReadmeQuickStartOnARentedHost(t *testing.T) {
 	testenv.Full(t)
+	nameServer := debimage.Image(t, v1.Config{}, debimage.Layer(t, "/usr/sbin/dnsmasq"))
 	h := startUbuntuHost(t)
 	if !netip.MustParsePrefix("10.64.0.0/10").Contains(h.Address) {
 		t.Fatalf("the host has the address %v", h.Address)
 	}
 
-	// As for Pi-hole, systemd-resolved gives up port 53. A web server stands in for the name server.
+	// As for Pi-hole, systemd-resolved gives up port 53, and the host then asks the name server under Docker.
 	h.asRoot(`echo DNSStubListener=no >>/etc/systemd/resolved.conf; systemctl restart systemd-resolved
-		ln -sf /run/systemd/resolve/resolv.conf /etc`)
+		rm /etc/resolv.conf; echo nameserver 127.0.0.1 >/etc/resolv.conf`)
 	h.loadImage("box:1", boxImage(t, "1", nil))
-	h.writeFile("dns/compose.yaml", "services: {dns: {"+boxService+", ports: ['53:80', '53:53/udp']}}")
+	h.loadImage("dnsmasq:1", nameServer)
+	h.writeFile("dns/compose.yaml", nameServerProject)
 	h.writeFile("shop/compose.yaml", quickStartWithDatabase)
 	h.asAdmin("cd dns; sudo docker compose up -d; cd ../shop; mkdir data; echo 3 >data/price; sudo docker compose up -d")
 
@@ -69,10 +83,66 @@ func TestReadmeQuickStartOnARentedHost(t *testing.T) {
 
 	h.asAdmin("cd shop; echo 4 >>data/price; sudo docker compose exec -T web wget -qO- db; colloid backups ls", "welcome", "shop")
 	h.same("the site, for a neighbour", h.shell(fmt.Sprintf("curl -sSm 5 %s:8080/price", h.Address)), "3\n4\n")
-	h.asAdmin("cd dns; sudo docker compose restart")
-	h.awaitText(fmt.Sprintf("curl -sSm 5 %s:53", h.Address), "welcome")
 	h.awaitText("colloid status", "shop")
 	h.asRoot("nft list ruleset", "table inet colloid")
+
+	checkNames := func() {
+		h.awaitText("getent hosts printer.lan", "192.0.2.9")
+		h.shell(fmt.Sprintf("busybox nslookup -type=a printer.lan %s | grep 192.0.2.9", h.Address))
+		h.asAdmin("cd shop; sudo docker compose exec -T web sh -c 'nslookup -type=a printer.lan.; wget -qO- db'", "192.0.2.9", "welcome")
+	}
+	h.step("the name server restarts under Docker", func() {
+		h.asAdmin("cd dns; sudo docker compose restart")
+		checkNames()
+	})
+	h.step("the name server moves too", func() {
+		h.asAdmin("cd dns; colloid up --from-docker=dns --yes --wait")
+		checkNames()
+	})
+	h.step("a neighbour counts as a neighbour", func() { checkNeighbour(h) })
+}
+
+// neighbourProject has a server that prints the address of its client, and whom the edge has named.
+const neighbourProject = `services:
+  web:
+    image: box:1
+    stop_signal: SIGKILL
+    command: httpd -f -h /www
+    ports: ["8081:80"]
+    configs: [{source: who, target: /www/cgi-bin/who, mode: 0755}]
+    x-colloid: {ingress: "office.test port=80 tls=none allow=10.0.0.0/8"}
+configs:
+  who:
+    content: |
+      #!/bin/sh
+      printf '\r\nclient %s, for %s.' "$$REMOTE_ADDR" "$$HTTP_X_FORWARDED_FOR"
+`
+
+// checkNeighbour tries the rules that tell a private network from the containers. The laptop's address lies within their range.
+func checkNeighbour(h dockerHost) {
+	neighbour := h.hosts.Operator().String()
+	h.writeFile("office/compose.yaml", neighbourProject)
+	h.asAdmin("cd office; colloid up --wait")
+
+	// A published port sees the neighbour's own address, and so does a route, whose allow= admits no container.
+	h.expect(0, fmt.Sprintf("curl -sSm 5 %s:8081/cgi-bin/who", h.Address), neighbour)
+	visit := fmt.Sprintf("curl -sSm 5 -H 'Host: office.test' -H 'X-Forwarded-For: 10.1.2.3' %s/cgi-bin/who", h.Address)
+	h.expect(0, visit, "for "+neighbour+".")
+	h.asAdmin("cd shop; ! colloid exec -T web wget -qO- --header 'Host: office.test' edge.colloid.internal", "403")
+
+	// The neighbour may be a load balancer.
+	h.asAdmin("colloid cluster policy add edged 'trusted_proxies 10.0.0.0/8'")
+	h.shell(fmt.Sprintf("for try in $(seq 60); do %s | grep 'for 10.1.2.3' && exit; sleep 1; done; false", visit))
+
+	// A container reaches the neighbour.
+	var server net.Listener
+	h.check(h.hosts.AtOperator(func() (err error) {
+		server, err = net.Listen("tcp", neighbour+":8000")
+		return err
+	}))
+	defer server.Close()
+	go func() { _ = http.Serve(server, http.RedirectHandler("/", http.StatusOK)) }() // it ends with the listener
+	h.asAdmin("cd shop; colloid exec -T web wget -SO- "+neighbour+":8000", "200 OK")
 }
 
 // The host is like RHEL, which has no dpkg, and whose sudo does not look in /usr/local/bin.
@@ -93,6 +163,16 @@ func TestMoveRefusesWhileSudoWouldMissTheLink(t *testing.T) {
 	h.asAdmin("cd shop; sudo docker compose stop; ! curl -sSm 5 127.0.0.1:8080")
 }
 
+// part runs a subtest on the host, so that its failure does not hide those of the later parts.
+func (h dockerHost) part(name string, run func(h dockerHost)) {
+	h.t.Run(name, func(t *testing.T) {
+		own := *h.laptop
+		own.t = t
+		h.laptop = &own
+		run(h)
+	})
+}
+
 func TestColloidFitsIntoUbuntu(t *testing.T) {
 	testenv.Full(t)
 	if _, err := exec.LookPath("knotd"); err != nil {
@@ -100,34 +180,58 @@ func TestColloidFitsIntoUbuntu(t *testing.T) {
 	}
 
 	h := startUbuntuHost(t)
+	h.asRoot("cp /usr/libexec/docker/cli-plugins/docker-compose /usr/local/bin; ufw allow ssh; ufw --force enable")
 	plan := h.asAdmin("colloid init localhost")
+	h.asRoot("ufw disable")
 	h.loadImage("box:1", boxImage(t, "1", nil))
 	h.writeFile("shop/compose.yaml", quickStartProject)
 	h.asAdmin(`cd shop; mkdir data; echo 3 >data/price; sudo docker compose up -d; colloid up --from-docker=shop --attach --accept no-backup`)
 
-	h.step("the plan and the reference name each port", func() {
+	h.part("init has one next step, and leaves the firewall to the move", func(h dockerHost) {
+		if strings.Count(plan, "`colloid up") != 1 || strings.Contains(plan, "ufw") {
+			h.t.Errorf("init printed:\n%s", plan)
+		}
+	})
+
+	h.part("a downloaded docker-compose reaches both Colloid and Docker", func(h dockerHost) {
+		h.writeFile("blog/compose.yaml", "services: {web: {"+boxService+"}}")
+		h.asAdmin("cd blog; sudo docker-compose up -d; sudo docker.distrib ps; sudo docker-compose down", "blog-web-1")
+		h.asAdmin("cd shop; sudo env PATH=/usr/bin:/bin /usr/local/bin/docker-compose exec -T web cat /www/price", "3")
+		h.asAdmin("cd shop; sudo docker-compose stop; ! curl -sSm 5 127.0.0.1:8080 || exit; sudo docker-compose start")
+	})
+
+	h.part("doctor names a dropped capability", func(h dockerHost) {
+		if report := h.asRoot("colloid doctor"); strings.Contains(report, "CAP_") {
+			h.t.Errorf("doctor misses a capability that no operator has dropped:\n%s", report)
+		}
+		h.asRoot(`d=/etc/systemd/system/colloid-bpfd.service.d; mkdir $d; printf '[Service]\nCapabilityBoundingSet=~CAP_BPF\n' >$d/override.conf
+			systemctl daemon-reload; systemctl restart colloid-bpfd; colloid doctor`, "bpfd lacks CAP_BPF")
+		h.asRoot("grep CapPrm /proc/$(systemctl show -P MainPID colloid-bpfd)/status", "0000000000003000")
+	})
+
+	h.part("the plan and the reference name each port", func(h dockerHost) {
 		reference, err := os.ReadFile("../../docs/reference/ports.md")
 		h.check(err)
 
 		ports := h.on(h.Host, `ss -Hlntup | grep -vE 'sshd|systemd|containerd|docker|:8080 ' | awk '{ sub(/.*:/, "", $5); print $5 }' | sort -u`)
 		for port := range strings.FieldsSeq(ports) {
 			if word := regexp.MustCompile(`\b` + port + `\b`); !word.MatchString(plan) || !word.Match(reference) {
-				t.Errorf("docs/reference/ports.md or this plan lacks the port %s:\n%s", port, plan)
+				h.t.Errorf("docs/reference/ports.md or this plan lacks the port %s:\n%s", port, plan)
 			}
 		}
 		if !strings.Contains(ports, "12421") {
-			t.Errorf("found only the ports %q", ports)
+			h.t.Errorf("found only the ports %q", ports)
 		}
 	})
 
-	h.step("a write of policy flushes no file system", func() {
+	h.part("a write of policy flushes no file system", func(h dockerHost) {
 		h.asRoot(`systemd-run -q --wait --pipe --uid=admin --working-directory=/home/admin -p 'SystemCallFilter=~sync syncfs' \
 			colloid cluster policy add runnerd 'port_min 25'`)
 	})
 
-	h.step("a failed certificate names a forgotten AAAA record", func() { checkStrayRecord(h) })
+	h.part("a failed certificate names a forgotten AAAA record", checkStrayRecord)
 
-	h.step("needrestart leaves the daemons alone after an upgrade", func() {
+	h.part("needrestart leaves the daemons alone after an upgrade", func(h dockerHost) {
 		const daemons = "systemctl show -p InvocationID colloid-runnerd colloid-mountd colloid-bpfd colloid-meshd"
 		h.asAdmin("sudo sh /opt/v2/install.sh /opt/v2")
 		before := h.asRoot(daemons)
@@ -135,7 +239,7 @@ func TestColloidFitsIntoUbuntu(t *testing.T) {
 		h.same("the daemons", h.asRoot(daemons), before)
 	})
 
-	h.step("an @reboot job finds the live directory", func() {
+	h.part("an @reboot job finds the live directory", func(h dockerHost) {
 		h.asAdmin(`echo '@reboot cat shop/data/price >seen.new 2>&1; mv seen.new seen' | crontab`)
 		h.check(h.Reboot(t.Context()))
 		h.awaitText("cat ~admin/seen", "")
