@@ -161,7 +161,6 @@ var unfuzzed = map[string]string{
 
 	"cli/host/doctor Readable":                     "reads numeric IDs from the user database",
 	"cli/host/doctor unitFindings":                 "compares columns of systemctl output as text",
-	"cli/host/doctor Capabilities":                 "compares the words of systemctl output as text",
 	"cli/host/doctor Host.encryption":              "splits the lines of /proc/swaps",
 	"cli/host/doctor Host.lacksResourceCapability": "reads a number from the kernel",
 

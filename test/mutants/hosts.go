@@ -5,13 +5,13 @@ var hostMutants = []mutant{
 	{
 		name:  "host-reads-a-huge-cluster-file",
 		file:  "cli/filetree/project.go",
-		edits: []edit{{"io.LimitReader(file, syntax.SourceSizeMax+1)", "file"}},
+		edits: []edit{{"(target, syntax.SourceSizeMax)", "(target, syntax.SourceSizeMax<<10)"}},
 		suite: suite{"cli/clusterfile", "TestHugeFileIsRefusedWithoutBeingRead"},
 	},
 	{
 		name:  "host-without-restic-gets-no-advice",
 		file:  "cli/provision/host.go",
-		edits: []edit{{`h.facts["format"] == "rpm"`, "false"}},
+		edits: []edit{{`m.facts["format"] == "rpm"`, "false"}},
 		suite: suite{"cli/provision", "TestMissingResticNamesEPELWhereThereIsDnf"},
 	},
 	{

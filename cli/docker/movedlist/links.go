@@ -187,7 +187,7 @@ func replaceWith(link func(target, path string) error, target, path string) erro
 func (l Links) Remove() (removed []string, err error) {
 	for _, name := range Names {
 		if path := filepath.Join(l.local, name); l.local != "" && isForwarder(path) {
-			if err := restoreProgram(path); err != nil {
+			if err := putBack(path); err != nil {
 				return removed, fmt.Errorf("unlink %s: %w", path, err)
 			}
 			removed = append(removed, path)
@@ -211,11 +211,11 @@ func (l Links) remove(path string) error {
 	if err := l.divert("--remove", path); err != nil {
 		return err
 	}
-	return restoreProgram(path)
+	return putBack(path)
 }
 
-// restoreProgram puts back the program whose place a link has taken.
-func restoreProgram(path string) error {
+// putBack returns to its path the program whose place a link has taken.
+func putBack(path string) error {
 	err := os.Rename(path+engine.DivertedSuffix, path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return os.Remove(path)
