@@ -28,7 +28,7 @@ func TestReadmeQuickStartMovesAProject(t *testing.T) {
 	local := strings.NewReplacer(
 		"colloid init localhost\n", "colloid init localhost\ninstall -d -o colloid-backup /var/backups/colloid; systemctl restart colloid-backup\n",
 		"s3:https://s3.example.com/bucket/colloid", "/var/backups/colloid", "'s3_key ACCESS_KEY_ID SECRET_ACCESS_KEY' ", "")
-	h.writeFile("quick-start", local.Replace(documentedBlock(t, "../../README.md", "colloid init localhost")))
+	h.writeFile("quick-start", local.Replace(documentedBlock(t, readme, "colloid init localhost")))
 	t.Log(h.shell(`printf 'y\ny\ny\n' | ssh -tt root@host1 'cd ~admin/shop && sh -e ../quick-start'`))
 
 	// Docker's copy has the same files, so colloid must see what the host and cron write from now on.

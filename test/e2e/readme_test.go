@@ -74,7 +74,7 @@ func TestReadmeExampleWorks(t *testing.T) {
 	s.registry.Push(t, "gitea:1.22", debimage.Nginx(t, "server { listen 3000; return 200 hello; }"))
 
 	local := strings.NewReplacer("docker.io/gitea/", s.in(""), "port=3000", "port=3000 tls=none")
-	project := local.Replace(documentedBlock(t, "../../README.md", "name: git"))
+	project := local.Replace(documentedBlock(t, readme, "name: git"))
 	file := filepath.Join(t.TempDir(), "compose.yaml")
 	s.check(os.WriteFile(file, []byte(project), 0o600))
 

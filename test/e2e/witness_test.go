@@ -30,7 +30,7 @@ func TestAnOperatorSetsChangesAndRemovesTheWitness(t *testing.T) {
 
 	f.write("compose.yaml", witnessedProject)
 	f.shell(witnessedImageScript)
-	f.shell("colloid init root@host1 --packages v1; colloid cells add root@host2 --packages v1; colloid up --build --wait")
+	f.shell("export COLLOID_PACKAGES=v1; colloid init root@host1\n" + documentedBlock(t, readme, "colloid cells add") + "colloid up --build --wait")
 	f.expect(1, "colloid cluster witness test", "has no witness")
 
 	f.step("refusals", func() {
@@ -44,13 +44,27 @@ func TestAnOperatorSetsChangesAndRemovesTheWitness(t *testing.T) {
 
 	f.step("set by name", func() {
 		f.onAll(fmt.Sprintf("echo %s pi.test >>/etc/hosts; sync -f /etc", third.Address))
-		output := f.shell("echo "+token+" | colloid cluster witness set https://pi.test", "is automatic")
+		local := strings.NewReplacer("root@pi.example.com", "root@host3", "pi.example.com", "pi.test")
+		output := f.shell(local.Replace(documentedBlock(t, readme, "ssh root@pi")), "is automatic")
 		output += f.shell("colloid cluster witness test; colloid cluster policy show blockd; cat colloid.cluster", "works", "token ${")
 		if strings.Contains(output, token) {
 			t.Errorf("the token is shown:\n%s", output)
 		}
 		f.same("the policy's mode", f.on(f.host(1), "stat -c '%a %G' /etc/colloid/blockd.policy"), "640 colloid-blockd")
 		t.Log(output)
+	})
+
+	f.step("upgrade", func() {
+		const invocation = "systemctl show -p InvocationID colloid-witness"
+		before := f.on(third, invocation)
+		f.shell("tar -chf - v2 | ssh root@host3 'tar -xf -; mv v2 dist'")
+		f.on(third, sectionBlocks(t, "guides/upgrade.md", "Upgrade a witness")[0]+"sync -f /")
+		if f.on(third, invocation) == before {
+			t.Error("the witness still runs the old version")
+		}
+
+		f.on(third, "! systemctl is-active colloid-meshd")
+		f.shell("colloid cluster witness test", "works")
 	})
 
 	f.step("failover", func() {
