@@ -12,8 +12,8 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-// A container's monitor leaves a program that is a mount of its own as it is; see sandbox.IsProgram. This file finds out which of
-// those have been edited, so that meshd can ask for a restart.
+// A container's monitor does not edit a script or a binary that is mounted by itself; see sandbox.IsProgram. This file finds out
+// which of those programs have changed, so that meshd can ask for a restart.
 
 // oldPrograms has, by path, a hash of each such program that a run still has in place of an edited one.
 type oldPrograms map[string]string

@@ -69,7 +69,7 @@ func withdraw(cell source, directory string) bool {
 
 func sleep(ctx context.Context, d time.Duration) { sleepUnless(ctx, d, nil) }
 
-// sleepUnless ends early at a signal.
+// sleepUnless sleeps for d, or until ctx ends or the channel receives.
 func sleepUnless(ctx context.Context, d time.Duration, signalled <-chan struct{}) {
 	select {
 	case <-ctx.Done():
@@ -326,8 +326,8 @@ func (u *unit) setState(state string) {
 // keepsTurn reports whether this host has work in progress between its backups.
 func (u *unit) keepsTurn() bool { return u.uploader.isBusy() || u.isMaintaining.Load() }
 
-// forOtherWork is a value for the isScheduledBackup argument of takeTurn.
-const forOtherWork = false
+// takeTurnForOtherWork is like takeTurn for work that is no scheduled backup.
+func (u *unit) takeTurnForOtherWork(ctx context.Context) bool { return u.takeTurn(ctx, false) }
 
 // takeTurn waits until no other host is working, and reports false if it has given up. The caller must set the state to idle
 // afterwards. Only a scheduled backup waits longer for a host that rests.
@@ -449,7 +449,7 @@ func (u *unit) maintain(ctx context.Context) {
 	}
 	var err error
 	if u.holds(hasWork) {
-		isFree := u.takeTurn(ctx, forOtherWork) && !u.uploader.isBusy()
+		isFree := u.takeTurnForOtherWork(ctx) && !u.uploader.isBusy()
 		defer u.setState(api.BackupIdle)
 		if !isFree && u.holds((*schedule).postponeMaintenance) {
 			return

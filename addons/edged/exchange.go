@@ -12,7 +12,8 @@ type exchange struct {
 	config api.EdgeConfig
 }
 
-// run sends a report, and returns the configuration, which the caller must not modify. An idle edge transfers neither.
+// run sends a report, and returns the configuration, which the caller must not modify. If the report is unchanged and meshd has
+// allowed that, run only asks whether the configuration is still current.
 func (e *exchange) run(client *api.Client, report []byte) (api.EdgeConfig, error) {
 	if e.config.MayRest && bytes.Equal(report, e.report) {
 		var isCurrent bool

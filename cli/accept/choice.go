@@ -31,7 +31,7 @@ func (c Choice) Remedy() string { return "To go on anyway, add " + c.Flag() + ".
 // Set has all that an operator has accepted.
 type Set []Choice
 
-// Has reports whether a kind has been accepted without an object, and that lifts all its refusals.
+// Has reports whether all refusals of a kind are lifted. That needs an --accept without an object, and a kind that requires none.
 func (s Set) Has(kind Kind) bool {
 	return slices.Contains(s, Choice{Kind: kind}) && !kind.Rule().NeedsObject
 }

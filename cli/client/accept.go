@@ -101,7 +101,8 @@ func (a *App) Standing(refusals []accept.Refusal) []accept.Refusal {
 	return append(final, others...)
 }
 
-// askAboutFirst asks about the first of some refusals, and the others that the same answer lifts. It reports a yes.
+// askAboutFirst asks one question about the first refusal, and about all others that the same answer would lift. It reports
+// whether the operator has said yes.
 func (a *App) askAboutFirst(refusals []accept.Refusal) bool {
 	if a.hasDeclined {
 		return false

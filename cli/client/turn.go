@@ -9,7 +9,8 @@ import (
 	"colloid.net/cli/exit"
 )
 
-// turn is this process's lock on the operator's configuration directory. The commands that it runs within itself share the lock.
+// turn is this process's lock on the operator's configuration directory. A command that runs another command in the same process
+// shares the lock with it.
 var turn struct {
 	sync.Mutex
 	holders   int

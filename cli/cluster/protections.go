@@ -40,7 +40,8 @@ check back on.`,
 	}
 }
 
-// adviseOnNotifications names the missing webhook, once there is a service to fail. A cluster that has lost its webhook has an alarm.
+// adviseOnNotifications suggests a webhook if the cluster has a service, and has never had a webhook. If the cluster has lost its
+// webhook, an alarm says so instead.
 func adviseOnNotifications(w io.Writer, a *client.App, status *api.Status) {
 	isNotifications := func(p api.Protection) bool { return p.Name == api.ProtectionNotifications }
 	if len(status.Workloads) == 0 || slices.ContainsFunc(status.Protections, isNotifications) {

@@ -243,7 +243,8 @@ func assignGroups(services []*service, existing map[string]string) {
 	}
 }
 
-// volumeSet has the volumes that services tie together, and the groups that those are in already.
+// volumeSet is a set of volumes that must be in one group, because services mount them together. It also has the existing groups
+// that contain any of them.
 type volumeSet struct {
 	volumes []string // the first has the lowest name
 	groups  map[string]bool

@@ -86,8 +86,8 @@ func (p *Project) whyNoVolume(source string) string {
 	return ""
 }
 
-// hasContent counts a link as content, because the host's programs could not follow it in a live directory. An unreadable entry
-// counts too.
+// hasContent reports whether a directory has more than empty files. A link counts as content, because the host's programs could
+// not follow it in a live directory. An unreadable entry counts too.
 func hasContent(top string) bool {
 	return filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
 		switch {

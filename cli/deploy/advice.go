@@ -151,11 +151,11 @@ func (r *policyReview) review(ctx context.Context, st *plan.Step, answers []answ
 	isCertain := !canRun && len(relevant) == len(eligible)
 	r.isBlocked = r.isBlocked || (isCertain && spec.Replicas > 0)
 	for _, need := range hostaccess.Needs(spec) {
+		hosts, mayShare := relevant, !spec.IsTiedToHost() && len(relevant) == len(answers)
 		if need.Keyword == hostaccess.PortMin { // every host publishes the port
-			r.add(need, answers, shareIfAllLack)
-		} else {
-			r.add(need, relevant, !spec.IsTiedToHost() && len(relevant) == len(answers))
+			hosts, mayShare = answers, true
 		}
+		r.add(need, hosts, mayShare)
 	}
 }
 
@@ -182,9 +182,6 @@ func (v answer) hostName() string {
 	destination.User = ""
 	return destination.String()
 }
-
-// shareIfAllLack is a value for the mayShare argument of add.
-const shareIfAllLack = true
 
 // add records a need for the hosts that lack it. With mayShare, a need that all of them lack is recorded for every host.
 func (r *policyReview) add(need hostaccess.Need, answers []answer, mayShare bool) {

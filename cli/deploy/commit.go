@@ -32,7 +32,7 @@ func CommitIf(ctx context.Context, s *client.Session, goal plan.Goal, flags Flag
 		if err := admit(c); err != nil {
 			return err
 		}
-		if err := c.Review(flags, AskIfNeeded); err != nil {
+		if err := c.Review(flags); err != nil {
 			return err
 		}
 		return c.write()
@@ -58,9 +58,9 @@ func (c *Change) write() error {
 	defer w.close()
 
 	stages := []func() error{
-		func() error { return w.deleteAll(withSuccessors) },
+		func() error { return w.deleteWhere(func(d plan.Deletion) bool { return d.HasSuccessor }) },
 		w.writeSteps,
-		func() error { return w.deleteAll(withoutSuccessors) },
+		func() error { return w.deleteWhere(func(d plan.Deletion) bool { return !d.HasSuccessor }) },
 	}
 	for _, stage := range stages {
 		if err := stage(); err != nil {
@@ -86,15 +86,9 @@ func (w *writer) close() {
 	}
 }
 
-// Values for the haveSuccessors argument of deleteAll.
-const (
-	withoutSuccessors = false
-	withSuccessors    = true
-)
-
-func (w *writer) deleteAll(haveSuccessors bool) error {
+func (w *writer) deleteWhere(isDue func(plan.Deletion) bool) error {
 	for _, d := range w.Deletions {
-		if d.HasSuccessor != haveSuccessors {
+		if !isDue(d) {
 			continue
 		}
 

@@ -158,7 +158,7 @@ func (d *Deployment) review(ctx context.Context, s *client.Session, goal plan.Go
 			return nil, nil, err
 		}
 	}
-	if err := c.Review(d.Flags, mustAsk); err != nil {
+	if err := c.review(d.Flags, mustAsk); err != nil {
 		return nil, nil, err
 	}
 

@@ -12,7 +12,7 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// Mark stores the marks of a goal whose definitions are the stored ones.
+// Mark writes only the [workload.Marks] of a goal, which restarts nothing. The goal must not change any definition.
 func Mark(s *client.Session, goal plan.Goal) error {
 	c, err := Prepare(s, goal)
 	if err != nil {

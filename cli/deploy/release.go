@@ -194,13 +194,13 @@ func (d *Deployment) Record(s *client.Session) error {
 		h := d.Histories[project]
 		changes := d.changesOf(h)
 		if len(changes) == 0 && h.Current != nil {
-			noteRelease(s.App, project, *h.Current, releaseExisted)
+			noteRelease(s.App, client.ProjectRelease{Project: project, Number: h.Current.Number, ID: h.Current.ID})
 			continue
 		}
 
 		recorded, err := d.RecordProject(s, h, changes)
 		if err == nil {
-			noteRelease(s.App, project, recorded, releaseIsNew)
+			noteRelease(s.App, client.ProjectRelease{Project: project, Number: recorded.Number, ID: recorded.ID, IsNew: true})
 			continue
 		}
 
@@ -215,21 +215,14 @@ func (d *Deployment) Record(s *client.Session) error {
 	return nil
 }
 
-// Values for the isNew argument of noteRelease.
-const (
-	releaseExisted = false
-	releaseIsNew   = true
-)
-
 // noteRelease adds a project's release to the command's result. One command can record two, if it first finishes a copy.
-func noteRelease(a *client.App, project string, release api.Release, isNew bool) {
-	isOfProject := func(r client.ProjectRelease) bool { return r.Project == project }
-	if !isNew && slices.ContainsFunc(a.Result.Releases, isOfProject) {
+func noteRelease(a *client.App, release client.ProjectRelease) {
+	isOfProject := func(r client.ProjectRelease) bool { return r.Project == release.Project }
+	if !release.IsNew && slices.ContainsFunc(a.Result.Releases, isOfProject) {
 		return
 	}
 
-	noted := client.ProjectRelease{Project: project, Number: release.Number, ID: release.ID, IsNew: isNew}
-	a.Result.Releases = append(slices.DeleteFunc(a.Result.Releases, isOfProject), noted)
+	a.Result.Releases = append(slices.DeleteFunc(a.Result.Releases, isOfProject), release)
 }
 
 func (d *Deployment) changesOf(h *History) (changes []string) {

@@ -146,8 +146,8 @@ func (c *Change) Validate(key string, value []byte) error {
 	return c.session.Explain(key, c.registers.Validate(key, value))
 }
 
-// NewNotesOnly is a value for the verbose argument of Remarks.
-const NewNotesOnly = false
+// NewRemarks returns the [Change.Remarks] that no earlier deploy has printed.
+func (c *Change) NewRemarks() []string { return c.Remarks(false) }
 
 // Remarks returns the lines of the notes, and then those of the findings that ask. Unless verbose is set, it leaves out the notes
 // about what has been deployed before.
@@ -166,11 +166,11 @@ type Flags struct {
 	Format  client.OutputFormat
 }
 
-// AskIfNeeded is a value for the mustAsk argument of Review.
-const AskIfNeeded = false
+// Review prints the plan's findings, and asks for confirmation if one of them needs it.
+func (c *Change) Review(flags Flags) error { return c.review(flags, false) }
 
-// Review prints the plan's findings, and asks for confirmation if one of them needs it, or if mustAsk is set.
-func (c *Change) Review(flags Flags, mustAsk bool) error {
+// review implements Review. With mustAsk, it asks even if no finding needs that.
+func (c *Change) review(flags Flags, mustAsk bool) error {
 	// A change after this check fails the compare-and-set of its write.
 	if flags.Seen != "" && flags.Seen != c.digest() {
 		return exit.Errorf(exit.Conflict, "a workload, an image or the file has changed since the dry run; nothing was written\n"+

@@ -180,7 +180,8 @@ func (r *reading) noteSent() {
 	}
 }
 
-// noteEdit is like noteSent for changes that an edit has written, and that edit can still lose a race.
+// noteEdit is like noteSent for changes that were written as an edit. A concurrent deploy can still discard that edit, so noteEdit
+// also saves the hashes that it has replaced, for forgetEdits.
 func (r *reading) noteEdit(digest [32]byte) {
 	replaced := hashes{}
 	for path, before := range r.Replaced {

@@ -30,7 +30,8 @@ func (o Opening) Open() string { return o.program().OpenIPv4(o.First, o.Last, o.
 // Close returns the commands that remove the rule.
 func (o Opening) Close() string { return o.program().CloseIPv4(o.First, o.Last, o.protocol()) }
 
-// protocol keeps a stored text out of root's command.
+// protocol returns "tcp" or "udp". An Opening may have been read from a file, so its own text must not go into a command that root
+// runs.
 func (o Opening) protocol() string {
 	if o.Protocol == "udp" {
 		return "udp"

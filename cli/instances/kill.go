@@ -55,7 +55,7 @@ killed. KILL gives the containers no time to save their data.`,
 					check(s, []string{r.Key}, nil)
 				}
 
-				unsent = edits.Send(command.Context(), s, keys, edits.InPlace)
+				unsent = edits.Send(command.Context(), s, keys)
 				return err
 			})
 			if err != nil {

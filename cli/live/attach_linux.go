@@ -66,7 +66,7 @@ func (h *host) checkRecord() error {
 	if err := h.checkGrants(); err != nil {
 		return err
 	}
-	if h.IsMoving { // its volumes are new, or are mounted anew first
+	if h.AssumesDockerGone { // its volumes are new, or are mounted anew first
 		return nil
 	}
 	return h.checkHolder()
@@ -262,7 +262,7 @@ func (r request) isBystander(process string) bool {
 	}
 
 	// The containers that a move stops have a namespace of their own.
-	return !r.IsMoving || filetree.IsSame(process+"/ns/pid", "/proc/self/ns/pid")
+	return !r.AssumesDockerGone || filetree.IsSame(process+"/ns/pid", "/proc/self/ns/pid")
 }
 
 // compareOriginal returns an error if the present directory has data that the volume lacks.

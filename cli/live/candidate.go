@@ -298,7 +298,7 @@ func Examine(ctx context.Context, s *client.Session, project *compose.Project, a
 	}
 
 	_, unfit := localCell(s)
-	if unfit == nil && !o.IsMoving && hostsetup.IsLinked(s.App) {
+	if unfit == nil && !o.AssumesDockerGone && hostsetup.IsLinked(s.App) {
 		unfit = hostsetup.CheckListable(ctx, s, project)
 	}
 
@@ -306,7 +306,7 @@ func Examine(ctx context.Context, s *client.Session, project *compose.Project, a
 		found := response{IsMissing: isMissing(c.Path)}
 		c.Obstacle = cmp.Or(c.Obstacle, unfit)
 		if c.Obstacle == nil {
-			r := request{Directory: c.Directory, Project: c.Project, Spelling: project.Spelling, OnlyChecks: true, IsMoving: o.IsMoving}
+			r := request{Directory: c.Directory, Project: c.Project, Spelling: project.Spelling, OnlyChecks: true, AssumesDockerGone: o.AssumesDockerGone}
 			found, c.Obstacle = r.send(ctx, s.App)
 		}
 

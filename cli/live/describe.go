@@ -90,8 +90,8 @@ func CheckBackups(ctx context.Context, s *client.Session, all []Candidate) []acc
 	}}
 }
 
-// CheckFirstAttach is like CheckBackups, but refuses nothing on a host whose operator has accepted live directories before, with an
-// attach or a move.
+// CheckFirstAttach is like CheckBackups for a host's first live directory. If the host already has a live directory or a moved
+// project, the operator has made that choice before, and nothing is refused.
 func CheckFirstAttach(ctx context.Context, s *client.Session, all []Candidate) []accept.Refusal {
 	// A list that cannot be read shows no such choice.
 	directories, _ := Read(s.App)

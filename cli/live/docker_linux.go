@@ -40,7 +40,7 @@ func (h *host) checkDocker() error {
 
 		// A stopped container gets the current mount at its next start, and cannot write to a read-only one.
 		isHarmless := h.IsReadOnly() && !c.State.Running
-		if isHarmless || (isOwn && h.IsMoving) {
+		if isHarmless || (isOwn && h.AssumesDockerGone) {
 			continue
 		}
 		if err := checkContainer(c, h.Path, h.Force); err != nil {
@@ -48,7 +48,7 @@ func (h *host) checkDocker() error {
 		}
 	}
 
-	isRouted := h.IsMoving || (project != nil && movedlist.PlanLinks(getenv).AreInstalled())
+	isRouted := h.AssumesDockerGone || (project != nil && movedlist.PlanLinks(getenv).AreInstalled())
 	switch {
 	case !hasHadProject || isRouted || h.Force:
 		return nil

@@ -15,7 +15,7 @@ import (
 // LackingOnceLinked is like Lacking for a command that links docker first. It also finds a directory that has changed since its fill,
 // because a script may have written there ever since the move.
 func LackingOnceLinked(ctx context.Context, s *client.Session, project *compose.Project, force bool) ([]Candidate, error) {
-	all, err := findLacking(ctx, s, project, AttachOptions{IsMoving: true})
+	all, err := findLacking(ctx, s, project, AttachOptions{AssumesDockerGone: true})
 	if err != nil || force {
 		return all, err
 	}
@@ -25,7 +25,7 @@ func LackingOnceLinked(ctx context.Context, s *client.Session, project *compose.
 			continue
 		}
 
-		r := request{Directory: c.Directory, Project: c.Project, Spelling: project.Spelling, OnlyChecks: true, IsMoving: true, Compares: true}
+		r := request{Directory: c.Directory, Project: c.Project, Spelling: project.Spelling, OnlyChecks: true, AssumesDockerGone: true, Compares: true}
 		r.Fingerprint, err = volumes.Fingerprint(ctx, s, c.Group, c.Volume)
 		if err == nil {
 			_, err = r.send(ctx, s.App)
@@ -67,7 +67,7 @@ func Unmount(ctx context.Context, s *client.Session, project *compose.Project, a
 			continue
 		}
 
-		r := request{Directory: c.Directory, Project: c.Project, Spelling: project.Spelling, OnlyChecks: true, IsMoving: true}
+		r := request{Directory: c.Directory, Project: c.Project, Spelling: project.Spelling, OnlyChecks: true, AssumesDockerGone: true}
 		err := s.Await(ctx, client.Within(unmountWait, func() (bool, error) {
 			found, err := r.send(ctx, s.App)
 			return !found.HasOldHolder, err

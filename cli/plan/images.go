@@ -134,7 +134,8 @@ func (p *planner) isLeftOverJob(d Desired, all []Desired) bool {
 	return runsOnce && !isAwaited && keepsImage
 }
 
-// settleMarks brings the marks that a step has inherited up to date.
+// settleMarks updates the marks that a step has inherited from the stored spec. It gives a workload its first marks only once all
+// hosts can read them.
 func (p *planner) settleMarks(st *Step) {
 	old := p.replaced(st).latest()
 	hasMarks := old != nil && !old.Marks.IsZero()

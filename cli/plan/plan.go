@@ -279,8 +279,8 @@ func (p *planner) refuseAsChanged(key string) {
 	p.refuse(CodeConflict, key, "%s was modified concurrently\n  Review it, and repeat the command.", nameOf(key))
 }
 
-// setGrace gives the goal's grace to each spec that replaces another. A stop must never be refused, so during an upgrade it does
-// without the records that an older host cannot read.
+// setGrace copies the goal's stop timeout into each spec that replaces another. During an upgrade, older hosts cannot read that
+// field. A stop must never be refused, so the field is then left out.
 func (p *planner) setGrace() {
 	for _, st := range p.Steps {
 		if !st.Result.IsWrite() || len(st.previous) == 0 {

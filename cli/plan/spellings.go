@@ -9,8 +9,9 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// recordSpellings stores how a Compose service writes its chosen names. The record alone is no reason to change a service that
-// an earlier version has deployed, and it waits during an upgrade, because an older host could not read it.
+// recordSpellings stores how a Compose service spells the names of its volumes and networks. A service that an earlier version has
+// deployed gets that record only with its next real change. During an upgrade no service gets it, because an older host could not
+// read it.
 func (p *planner) recordSpellings(st *Step) {
 	if st.Origin != FromCompose {
 		return

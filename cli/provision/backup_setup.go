@@ -252,7 +252,8 @@ func (b *backupSetup) statements() (all []statement) {
 	return all
 }
 
-// asStored returns the hosts' own spelling of a statement that they already have, so that its quotes are no change.
+// asStored returns a statement as the hosts have written it, if they have an equal one. A difference in quoting then does not
+// count as a change.
 func (b *backupSetup) asStored(s statement) statement {
 	for _, stored := range b.files[0].statements() {
 		if slices.Equal(stored.words, s.words) {

@@ -497,7 +497,7 @@ func (c *change) update(ctx context.Context, h *plannedHost) error {
 	}
 	defer session.Close()
 
-	return h.awaitPin(ctx, session, c.file.Root, withRoster)
+	return h.awaitRoster(ctx, session, c.file.Root)
 }
 
 // save stores the new keys and secrets, the file and the context, in that order. A file that differs from the hosts'

@@ -291,8 +291,10 @@ func (h *plannedHost) restoreFiles(ctx context.Context, files []*file) {
 	}
 }
 
-// withRoster is a value for the needsRoster argument of awaitPin.
-const withRoster = true
+// awaitRoster waits until the host's cell has applied its pin, and has the roster that the pinned key has signed.
+func (m *machine) awaitRoster(ctx context.Context, session *client.Session, root trust.Key) error {
+	return m.awaitPin(ctx, session, root, true)
+}
 
 // awaitPin waits until the host's cell has applied its pin and, if needsRoster is set, has that key's roster.
 func (m *machine) awaitPin(ctx context.Context, session *client.Session, root trust.Key, needsRoster bool) error {

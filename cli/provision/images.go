@@ -11,7 +11,7 @@ import (
 )
 
 // awaitImages waits until a second host has each image that was pushed or has come from Docker, and returns the last status. Until
-// then, the copy of a volume is no failover.
+// then, a service cannot fail over, even if its volume has a second copy.
 func awaitImages(ctx context.Context, s *client.Session) (status *api.Status, err error) {
 	progress := s.App.NewProgress("copying the images", copyTimeout)
 	defer progress.Clear()

@@ -57,8 +57,9 @@ func isOfWitness(name string) bool {
 	return strings.HasPrefix(name, strings.ToUpper(witnessPolicy)+"_")
 }
 
-// witnessSecret returns the value that a member has for a secret of the witness, or "". One member's word is enough, because after the
-// loss of one of two hosts there is no other. The cluster file names the witness, so a false value can only be refused there.
+// witnessSecret returns the value that a member has for a secret of the witness, or "". It trusts a single member, because only
+// one is left after the loss of one of two hosts. A false value does no harm: the cluster file names the witness, which rejects
+// that value.
 func (c *change) witnessSecret(name string) string {
 	if !isOfWitness(name) {
 		return ""

@@ -176,7 +176,7 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 		return err
 	}
 
-	if err := r.change.Review(c.flags, deploy.AskIfNeeded); err != nil {
+	if err := r.change.Review(c.flags); err != nil {
 		return err
 	}
 
@@ -333,7 +333,7 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 		return err
 	}
 
-	if err := r.chooseVolumes(refuseGaps); err != nil {
+	if err := r.chooseVolumes(); err != nil {
 		return err
 	}
 	if !c.at.IsZero() {

@@ -71,6 +71,7 @@ type Restore struct {
 	changes     []string // to the workloads
 	keptSecrets []string // names of those that have changed since the state, and keep their present values
 	mixesTimes  bool     // the volumes' sources were not taken together
+	allowsGaps  bool     // a volume that the state lacks may keep its present data
 }
 
 // PlanRestore works out how to restore a project. It writes nothing.
@@ -96,8 +97,10 @@ func PlanRestore(s *client.Session, q Restoration) (*Restore, error) {
 		return nil, err
 	}
 
-	r.changes = append(r.changes, r.change.Remarks(deploy.NewNotesOnly)...)
-	if err := r.chooseVolumes(q.AllowsGaps); err != nil {
+	r.changes = append(r.changes, r.change.NewRemarks()...)
+
+	r.allowsGaps = q.AllowsGaps
+	if err := r.chooseVolumes(); err != nil {
 		return nil, err
 	}
 	if q.noUndo {
@@ -384,11 +387,8 @@ func (r *Restore) note(format string, arguments ...any) {
 	r.changes = append(r.changes, strings.Split(output.SafeSprintf(format, arguments...), "\n")...)
 }
 
-// refuseGaps is a value for the allowsGaps argument of chooseVolumes.
-const refuseGaps = false
-
 // chooseVolumes selects the volumes of the state that the revisions which are to run use.
-func (r *Restore) chooseVolumes(allowsGaps bool) error {
+func (r *Restore) chooseVolumes() error {
 	specs, err := r.plan.revisions(workload.RestoreDone)
 	if err != nil {
 		return err
@@ -419,7 +419,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		case len(deploy.DirectoriesOf(specs, v.Name)) == 0:
 		case isCovered:
 			r.noteOtherUsers(v)
-		case slot == 0 && !allowsGaps && r.state.Backup == nil:
+		case slot == 0 && !r.allowsGaps && r.state.Backup == nil:
 			// Old code and old volumes beside one with new data would be a state that never existed.
 			return exit.Errorf(exit.Failed, "volume %s has no snapshot from that time, so nothing was changed\n"+
 				"  Choose a time from `%s`, or add --force to leave this volume as it is.",

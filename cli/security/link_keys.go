@@ -56,7 +56,8 @@ func LinkKeysOf(s *client.Session, status *api.Status, cells ...string) LinkKeys
 	return keys
 }
 
-// isLinkOf reports whether a key has the name that a move gives to the link of a host. A name that was taken ends with the key's beginning.
+// isLinkOf reports whether a key has the name that a move gives to the link of a host. That name is link-HOST. If another key had
+// that name already, the move has appended the first digits of the key.
 func isLinkOf(host, name, key string) bool {
 	usual := compose.NativeName("link-" + host)
 	return name == usual || name == fmt.Sprintf("%.40s-%.8s", usual, key)

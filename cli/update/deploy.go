@@ -109,7 +109,8 @@ func (r *run) checkApproval(a *approval) error {
 	return r.checkProject()
 }
 
-// leaveOutWritten keeps the completion of a deploy from retrying a job or a rollout that has failed.
+// leaveOutWritten removes from a goal the workloads that already have their new image. When a run completes an interrupted deploy,
+// writing those again would retry a job or a rollout that has failed.
 func (r *run) leaveOutWritten(goal *plan.Goal) {
 	goal.Workloads = slices.DeleteFunc(goal.Workloads, func(d plan.Desired) bool {
 		return r.history.Stored[d.Key].ImageDigest == d.Spec.ImageDigest
@@ -174,7 +175,7 @@ func (r *run) judgeDeploy(ctx context.Context, a *approval, deployErr error) err
 	return f
 }
 
-// blame returns the key of the first updated workload that does not work, or else of the first one.
+// blame returns the key of the first updated workload that does not work. If all of them work, it returns the first.
 func (r *run) blame(a *approval) string {
 	for _, image := range a.Images {
 		key := image.key(r.history)

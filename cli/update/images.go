@@ -60,7 +60,8 @@ func (r *run) findImages(ctx context.Context) (failures []string, err error) {
 	return failures, nil
 }
 
-// checkMarks refuses a project for which nothing says which of its digests the file has pinned.
+// checkMarks refuses a project that an earlier version has deployed. Its specs do not record whether the file names a tag or pins
+// a digest, and an update must not replace a pinned digest.
 func (r *run) checkMarks() error {
 	for _, key := range r.keys() {
 		if spec := r.history.Stored[key]; spec.Runtime == workload.RuntimeOCI && spec.Marks.Source == workload.SourceUnknown {
@@ -71,7 +72,7 @@ func (r *run) checkMarks() error {
 	return nil
 }
 
-// keys returns those of production's workloads.
+// keys returns the sorted keys of the project's workloads in production.
 func (r *run) keys() []string { return slices.Sorted(maps.Keys(r.history.Stored)) }
 
 // whySkipped says why a workload must not get the image that its tag has, or returns "".

@@ -212,7 +212,8 @@ func (c *record) observe(now time.Time, images []Image, keyOf func(Image) string
 	c.Seen = seen
 }
 
-// isRipe reports whether a tag's digest has had the time to be withdrawn. A tag that moves every day must not keep a service behind.
+// isRipe reports whether the tag's digest is old enough to install, so that its publisher has had time to withdraw a bad image. A
+// tag that changes every day would never get that old, so its digest also counts once the service has been behind for a week.
 func (s sighting) isRipe(now time.Time, minAge time.Duration) bool {
 	return now.Sub(s.Since) >= minAge || now.Sub(s.BehindSince) >= max(week, minAge)
 }
@@ -229,7 +230,8 @@ func (r *run) isApproved() bool {
 	return r.record.Approved != nil && slices.Equal(r.record.Approved.Images, r.Images)
 }
 
-// hasRested reports whether the last attempt is long enough ago. A time in the future comes from a clock that was wrong.
+// hasRested reports whether enough time has passed since the last attempt. An attempt whose time is in the future was recorded by
+// a wrong clock, and delays nothing.
 func (c *record) hasRested(now time.Time) bool {
 	isOver := func(since time.Time, rest time.Duration) bool { return since.After(now) || now.Sub(since) >= rest }
 	return isOver(c.Tried, restMin) && isOver(c.Failed, restAfterFailure)

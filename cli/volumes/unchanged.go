@@ -61,7 +61,7 @@ func (f *Fill) walkHere() (string, error) {
 	return hashWalk(data)
 }
 
-// WalkHere is like CheckHere, but tells the hash of a walk.
+// WalkHere walks the source on this host, and prints the hash of that walk for the command that has called it.
 func (f *Fill) WalkHere(a *client.App) error {
 	walked, err := f.walkHere()
 	if err != nil {

@@ -154,7 +154,7 @@ func (p *placedProject) sendEdits(ctx context.Context, s *client.Session) {
 		return
 	}
 
-	if err := edits.Send(ctx, s, keysOfProject(p.stored, p.Name), edits.InPlace); err != nil {
+	if err := edits.Send(ctx, s, keysOfProject(p.stored, p.Name)); err != nil {
 		s.App.Talk("warning: %v", err)
 	}
 }

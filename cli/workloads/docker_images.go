@@ -141,8 +141,8 @@ func (i dockersImage) take(ctx context.Context, a *client.App, d draft, stored *
 	return nil
 }
 
-// isFromRegistry reports whether Docker's description alone shows that. containerd's store lists the image's own ID as a digest, also
-// for a build.
+// isFromRegistry reports whether Docker lists a registry's digest for the image. A digest that equals the image's ID does not
+// count, because containerd's store lists one even for a local build.
 func (i dockersImage) isFromRegistry() bool {
 	return slices.ContainsFunc(images.DigestsIn(i.RepoDigests, i.name), func(digest string) bool { return !strings.HasSuffix(i.ID, digest) })
 }

@@ -195,8 +195,13 @@ func act(ctx context.Context, a *client.App, action plan.Action, arguments []str
 			return err
 		}
 
+		send := edits.Send
+		if action == plan.Restart {
+			send = edits.SendBeforeRestart
+		}
+
 		// A watchdog's restart must take place even if it gets the old files.
-		unsent := edits.Send(ctx, s, keys, action == plan.Restart)
+		unsent := send(ctx, s, keys)
 		WarnOfLocalFiles(s, keys, nil)
 
 		return edits.After(s.App, unsent, t.run(ctx, s, action, keys, wait))
@@ -378,7 +383,7 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait deploy
 		err := a.With(func(s *client.Session) error {
 			target, _, err := client.FindReplica(a, s, name)
 			if err == nil {
-				unsent = edits.Send(ctx, s, []string{target.Key}, edits.InPlace)
+				unsent = edits.Send(ctx, s, []string{target.Key})
 			}
 			return err
 		})

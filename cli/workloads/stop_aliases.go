@@ -51,7 +51,7 @@ func findStoppable(s *client.Session, arguments []string) (found stoppable, err 
 	return found, err
 }
 
-// runs reports whether a workload is neither stopped, nor has exited for good.
+// runs reports whether a workload is meant to be running: it has not been stopped, and has not exited for good.
 func (s stoppable) runs(key string, spec *workload.Spec) bool {
 	w := client.FindWorkload(s.status, key)
 	isOver := w != nil && (w.State == api.WorkloadEnded || w.State == api.WorkloadFailed)

@@ -35,7 +35,8 @@ func WithNormalTimers(start func()) {
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(previous), 0, 0, 0)
 }
 
-// KeepHeapSmall is for a daemon that moves no bulk data. By default, Go lets garbage take 4 MiB however little a program keeps.
+// KeepHeapSmall makes the garbage collector run earlier. By default, Go lets garbage take 4 MiB however little a program keeps.
+// Call it only in a daemon that handles no bulk data.
 func KeepHeapSmall() { debug.SetGCPercent(25) }
 
 // Until returns the time until the next multiple of period since the host's boot. Polls that wait for that long share their wake-ups.

@@ -18,7 +18,8 @@ const (
 // Works reports whether the answer is one that later releases are measured against.
 func (a PortAnswer) Works() bool { return 200 <= a.Status && a.Status < 500 }
 
-// Keeps reports whether the answer is as good as an earlier one that has worked. A page may have got a login since then.
+// Keeps reports whether the answer is no worse than an earlier one that has worked. A page or a redirect may become a 401 or a
+// 403, because the new release may require a login.
 func (a PortAnswer) Keeps(earlier PortAnswer) bool {
 	asksForLogin := a.Status == 401 || a.Status == 403
 	return a.Works() && (earlier.Status >= 400 || a.Status < 400 || asksForLogin)

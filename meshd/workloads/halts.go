@@ -75,7 +75,8 @@ func (v *workloadView) hasGivenUp() bool {
 	return count > 0 && count >= v.plan.Desired
 }
 
-// runsOnce reports whether a service gets no restarts, because nothing shows that it is meant to keep running.
+// runsOnce reports whether a service counts as a one-off task, and so gets no restarts. Nothing about such a service shows that it
+// is meant to keep running.
 func (v *views) runsOnce(view *workloadView) bool {
 	if view.spec == nil || !view.spec.LooksLikeTask() {
 		return false

@@ -43,7 +43,8 @@ type releaseShare struct {
 	isSettled  bool
 }
 
-// shareOf returns a workload's part in its project's release. A one-off job has none.
+// shareOf returns what a workload adds to the hash of its project's release, and whether its rollout is over. A one-off job adds
+// nothing.
 func (pc *portChecks) shareOf(view *workloadView) releaseShare {
 	if view.spec == nil || view.wanted == nil || view.wanted.Client != "" {
 		return releaseShare{isSettled: true}

@@ -175,8 +175,8 @@ func (p *Proxy) Withdraw() (hasWithdrawn bool) {
 // firstProbeWait is how long Settle waits. An instance that takes longer to accept a connection is left to a later report.
 const firstProbeWait = 100 * time.Millisecond
 
-// Settle reports whether the last SetRoutes has changed the state of an instance, and waits briefly for the probes of such instances.
-// A command that has updated a service waits for the next Report.
+// Settle reports whether the last SetRoutes has changed the state of an instance, and waits briefly for the first probes of such
+// instances. The caller should then report to meshd at once, because `colloid up -d` is waiting for that report.
 func (p *Proxy) Settle() (hasChanged bool) {
 	changed := p.changed
 	p.changed = nil

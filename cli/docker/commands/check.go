@@ -152,7 +152,8 @@ func unknownFlag(err error) string {
 	return " --" + unknown.GetSpecifiedName()
 }
 
-// checkRun takes any moved volume for live. The move asks about each one that is not.
+// checkRun implements Check for `docker run` and `docker create`. It assumes that every moved volume is live, because the move has
+// a refusal of its own for each volume that cannot be.
 func checkRun(c *Command, arguments []string, moved movedlist.List) string {
 	line, _ := c.Parse(arguments) // after an error, Docker fails too
 	m := line.Mentions()

@@ -72,7 +72,8 @@ func (l Line) Value(flag string) string {
 	return values[len(values)-1]
 }
 
-// Repeat returns those of the named flags that are set, or all, in their long form. Docker takes an empty value for none.
+// Repeat returns the named flags that are set, as --NAME=VALUE. Without names, it returns all flags that are set. It omits empty
+// values, which Docker treats as unset.
 func (l Line) Repeat(names ...string) (words []string) {
 	l.Visit(func(f *pflag.Flag) {
 		if len(names) > 0 && !slices.Contains(names, f.Name) {

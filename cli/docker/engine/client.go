@@ -234,7 +234,7 @@ func (e *Client) Image(ctx context.Context, name string) (*Image, error) {
 	return nil, nil
 }
 
-// Images describes those of some images that Docker has.
+// Images returns Docker's descriptions of the named images. It leaves out the images that Docker lacks.
 func (e *Client) Images(ctx context.Context, names ...string) (found []Image, err error) {
 	err = e.inspect(ctx, &found, "image", append([]string{"--"}, names...))
 	return found, err

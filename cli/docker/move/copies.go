@@ -14,7 +14,8 @@ import (
 // AdmitCopies lets a service have copies of the absolute paths that the project's containers already mount.
 func (m *Move) AdmitCopies(d *plan.Desired) {
 	for i, c := range d.Copies {
-		// Only root's links can lie on the way to such a source, so its name proves as much as its target.
+		// Only root can have made the links on the way to such a source. No other account can redirect it, so comparing the paths
+		// is enough.
 		isSource := func(mount engine.Mount) bool { return m.survey.pathOf(mount) == c.Source }
 		if slices.ContainsFunc(m.survey.mountsAt(*d, c.Target), isSource) {
 			d.Copies[i].Consent = plan.ConsentGiven

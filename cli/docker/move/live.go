@@ -39,7 +39,7 @@ func (m *Move) checkDirectories(ctx context.Context, s *client.Session, p *propo
 		}
 	}
 
-	m.directories, err = live.Examine(ctx, s, m.Project, all, live.AttachOptions{IsMoving: true})
+	m.directories, err = live.Examine(ctx, s, m.Project, all, live.AttachOptions{AssumesDockerGone: true})
 	if err != nil {
 		return nil, err
 	}

@@ -78,8 +78,8 @@ func (set *Set) refuseNeighbours() (refusals []accept.Refusal) {
 	return refusals
 }
 
-// couldMove reports whether a neighbour's obstacle has a remedy of its own. The move then offers no stop, which would take that
-// neighbour down for good, and with a proxy all the sites behind it.
+// couldMove reports whether a neighbour could move too, once the operator has removed its obstacle. The move then does not offer
+// to stop that neighbour, which would take it down for good. Stopping a proxy would also take down every site behind it.
 func (set *Set) couldMove(n neighbour) bool {
 	files := originOf(n.containers).Files
 	hasFiles := len(files) > 0 && !slices.ContainsFunc(files, func(path string) bool {

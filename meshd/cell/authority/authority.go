@@ -258,14 +258,14 @@ func (c *Controller) retry() {
 	for again := true; again; {
 		root, verified := c.trustStore.Root, c.bundles.verified
 		for _, r := range slices.SortedFunc(maps.Values(c.refused), order) {
-			c.add(r.Statement, notFresh)
+			c.addKnown(r.Statement)
 		}
 		again = root != c.trustStore.Root || verified != c.bundles.verified
 	}
 }
 
-// notFresh is a value for the fresh argument of add.
-const notFresh = false
+// addKnown is like add for a statement that has not just arrived, so a refusal gets no new time.
+func (c *Controller) addKnown(s *trust.Statement) { c.add(s, false) }
 
 // add offers the trust store a statement, and reports whether the trust store changed. A refused statement is kept for retry.
 // fresh is set if the statement has just arrived, and not with a sync; only then is the time of a refusal recorded.
@@ -345,7 +345,7 @@ func (c *Controller) reconsider(subject string) {
 			continue
 		}
 		if s := c.statementIn(r); s != nil {
-			c.add(s, notFresh)
+			c.addKnown(s)
 		}
 	}
 }
@@ -587,7 +587,7 @@ func (c *Controller) ProvesRevocation(id wire.CellID, statement []byte) bool {
 	if err != nil || s.Subject != trust.PrefixRevoke+id.String() || c.trustStore.Authorize(s) != nil {
 		return false
 	}
-	c.add(s, notFresh)
+	c.addKnown(s)
 	return true
 }
 
@@ -764,7 +764,7 @@ func (c *Controller) statementCommand(payload []byte, reply func(controller.Resp
 
 	// A key's workloads may have filled the disk, so it is disabled even if the write fails.
 	if s.Disables() {
-		c.add(s, notFresh)
+		c.addKnown(s)
 	}
 
 	c.store(s, func(err error) {

@@ -11,8 +11,8 @@ import (
 // facts which change without an event, such as the host's own networks.
 const restTime = api.TrafficInterval / 2
 
-// mayRest reports whether a configuration will stay as it is until a key or a member changes. It does not while anything in it, or in
-// the report from which the records are made, depends on the clock.
+// mayRest reports whether only a change of a key or a member can change a configuration, so that the edge need not fetch it again.
+// That is not so while a timer could change it, as for a failing probe, a starting instance or a recovering edge.
 func (c *Controller) mayRest(config *api.EdgeConfig, report *api.EdgeReport) bool {
 	isChanging := func(route api.Route) bool {
 		probe := report.Routes[route.Name()].Probe
@@ -27,7 +27,8 @@ func (c *Controller) mayRest(config *api.EdgeConfig, report *api.EdgeReport) boo
 	return isSettled && !slices.ContainsFunc(config.Routes, isChanging) && !slices.ContainsFunc(config.Edges, isRecovering)
 }
 
-// confirm serves the api.CodeEdgeSync of an edge whose report has not changed. It reports whether the configuration has not either.
+// confirm serves the api.CodeEdgeSync of an edge whose report has not changed. It reports whether the edge's configuration is
+// still current.
 func (c *Controller) confirm() (isCurrent bool) {
 	now, reach := c.host.Now(), controller.ReachOf(c.host)
 

@@ -34,7 +34,8 @@ var (
 
 func (s *Store) isEdit(id ID) bool { return s.edits[id] != 0 }
 
-// fits applies the quota to the referenced bodies of deploys, and twice the quota to all of them, which bounds those in their grace period.
+// fits reports whether the body of a deploy fits the quota. The referenced bodies may take Quota. Together with the unreferenced
+// ones, which stay for a grace period, they may take twice as much.
 func (s *Store) fits(size int) bool {
 	referenced, live, all := s.referenced(), size, size
 	for id, e := range s.entries {

@@ -56,8 +56,9 @@ func (p *pass) keepsTraffic(r *replica, x *member) bool {
 	return !r.has(func(y *member) bool { return p.isDesired(y.Digest) && works(y) })
 }
 
-// mustAwaitRoom reports whether a successor, which may be nil, lacks its place beside the replica only until the previous update
-// has ended. Starting it now would interrupt the replica, or move it to another cell.
+// mustAwaitRoom reports whether an update must wait for the end of the previous update. That is so if an instance of the previous
+// update takes the capacity that the successor needs beside the replica. Starting the successor now would interrupt the replica,
+// or move it to another cell. successor may be nil.
 func (p *pass) mustAwaitRoom(r *replica, successor *choice) bool {
 	stopsFirst := p.exclusive() || p.Policy.Update.StopFirst
 	fitsBeside := successor != nil && !successor.replaces && r.isOn(successor.cell)

@@ -11,8 +11,8 @@ import (
 
 // obtainImage calls pull for a spec's image, and returns the digest under which this host then has it.
 //
-// An image that a move has taken from Docker has a digest that no registry knows, so only other hosts can supply it. If none does, the
-// registry's form of the same image takes its place. The operator has signed both digests.
+// An image that a move has taken from Docker has a digest that no registry knows, so only other hosts can supply it. If none does,
+// this host pulls the digest under which the registry has the same image. The operator has signed both digests.
 func (b *Backend) obtainImage(ctx context.Context, spec *workload.Spec, pull func(digest [32]byte) error) ([32]byte, error) {
 	own, inRegistry := spec.ImageDigest, spec.ImageInRegistry()
 	if inRegistry == own {
