@@ -137,7 +137,7 @@ func TestInstallRefuses(t *testing.T) {
 	}
 }
 
-// verifyByHand holds the commands of docs/reference/cluster.md#verify-a-release.
+// verifyByHand holds the commands of docs/reference/cluster.md#verify-a-download.
 const verifyByHand = `
 echo "colloid $(cat release.pub)" >signers
 cd dist

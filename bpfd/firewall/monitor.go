@@ -154,7 +154,7 @@ func diagnose() *bpfpb.Alarm {
 		hints = append(hints, "Before you exempt containers from the chain DOCKER-USER, follow "+firewalls.Guide+".")
 	case len(names) == 0:
 		names, fixes = []string{firewalls.Other.Name}, []string{firewalls.Other.Allow}
-		hints = append(hints, "If forwarding rules guard a published port, first write input rules for that port.")
+		hints = append(hints, "If forwarding rules protect a published port, first write input rules for that port.")
 	}
 	if len(fixes) > 0 {
 		hints = append(hints, "To allow that traffic, run this on the host: "+strings.Join(fixes, "; "))

@@ -82,7 +82,7 @@ var Rules = map[Kind]Rule{
 		Accepts: "The project gets Colloid's network of that name",
 	},
 	DockerUser: {
-		Refuses: "Rules in the chain `DOCKER-USER` guard Docker's containers, and would not guard Colloid's",
+		Refuses: "Rules in the chain `DOCKER-USER` protect Docker's containers, and would not protect Colloid's",
 		Accepts: "Only the host's input rules limit the clients",
 	},
 	DropVolume: {

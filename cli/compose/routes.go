@@ -111,7 +111,7 @@ func (s *service) checkCaddyGuards(routes []workload.Ingress) {
 	case login >= 0 && !slices.ContainsFunc(routes, workload.Ingress.HasLogin):
 		s.fail("labels", "%s asks for a login, but no ingress line does; add auth= or forward_auth=\n  %s", labels[login], removalWarning)
 	case !slices.ContainsFunc(routes, workload.Ingress.IsGuarded):
-		s.fail("labels", "%s may guard the site, but no ingress line does; add allow=, auth= or forward_auth=, or remove the labels "+
+		s.fail("labels", "%s may restrict the site, but no ingress line does; add allow=, auth= or forward_auth=, or remove the labels "+
 			"that keep nobody out\n  %s", strings.Join(labels, ", "), removalWarning)
 	}
 }

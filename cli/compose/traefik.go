@@ -126,7 +126,7 @@ func (s *service) traefik() {
 }
 
 func (s *service) failLabel(key string, cause any) {
-	s.fail("labels", "traefik.%s: %v\n  Change that, or write the service's routes, with their guards, as ingress lines under %s. %s",
+	s.fail("labels", "traefik.%s: %v\n  Change that, or write the service's routes, with their access rules, as ingress lines under %s. %s",
 		key, cause, extension, removalWarning)
 }
 
@@ -217,7 +217,7 @@ func (s *service) addRouter(routes map[site]convertedRoute, labels traefikLabels
 func (s *service) warnOfPrefix(at site) {
 	if at.path != "" {
 		s.warn("labels", "unlike PathPrefix, the route %s matches whole segments, so it NEITHER SERVES NOR GUARDS longer names such as %s-old, "+
-			"which stay open if another route serves them; beside a guarded route, the edge refuses only extensions, as in %[2]s.php; "+
+			"which stay open if another route serves them; beside a restricted route, the edge refuses only extensions, as in %[2]s.php; "+
 			"give those paths routes of their own", at, at.path)
 	}
 }

@@ -121,7 +121,7 @@ func (s *service) checkRouters(routes []workload.Ingress) {
 	}
 	if unknown := labels.unknown(); len(unknown) > 0 && s.native()["ingress"] != nil {
 		s.fail("labels", "these labels may keep visitors out, and Colloid cannot compare them with the ingress lines: %s\n"+
-			"  Give the lines the same guards, and then remove the labels. %s", strings.Join(unknown, ", "), removalWarning)
+			"  Give the lines the same access rules, and then remove the labels. %s", strings.Join(unknown, ", "), removalWarning)
 	}
 
 	if len(labels.names("routers")) == 0 {
@@ -224,10 +224,10 @@ func (s *service) checkProtection(route workload.Ingress, r router) error {
 
 	// A converted line can have the allow= of its entry point, which says nothing about the middleware.
 	case r.guard != "" && (!route.IsGuarded() || s.native()["ingress"] == nil):
-		return fmt.Errorf("that router's %s may guard the site; write an ingress line with allow=, auth= or forward_auth= under %s, "+
+		return fmt.Errorf("that router's %s may restrict the site; write an ingress line with allow=, auth= or forward_auth= under %s, "+
 			"or remove the label if it keeps nobody out", r.guard, extension)
 	case r.opaque != "" && !route.HasLogin() && !allowsFewer(route, allowed):
-		return fmt.Errorf("that router's %s may guard the site, and allow= admits all who reach its entry point; add auth= or forward_auth=, "+
+		return fmt.Errorf("that router's %s may restrict the site, and allow= admits all who reach its entry point; add auth= or forward_auth=, "+
 			"narrow allow=, or remove the label if it keeps nobody else out", r.opaque)
 	}
 

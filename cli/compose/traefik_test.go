@@ -55,11 +55,11 @@ func TestTraefikLabelsBecomeRoutes(t *testing.T) {
 
 func TestTraefikLabelsThatMayGuardASiteRefuseTheDeploy(t *testing.T) {
 	for labels, want := range map[string]string{
-		adminRouter + "routers.b.entrypoints=https routers.b.middlewares=auth@file": "may guard",
+		adminRouter + "routers.b.entrypoints=https routers.b.middlewares=auth@file": "may restrict",
 		adminRouter + "routers.b.entrypoints=vpn":                                   "not listed",
 		adminRouter:            "options differ",
 		adminRouter + redirect: "has no router",
-		redirect + "routers.a.middlewares=tls@file":                  "may guard",
+		redirect + "routers.a.middlewares=tls@file":                  "may restrict",
 		"routers.b.rule=Host('a.example') routers.b.entrypoints=lan": "differently",
 		"routers.a.rule=Host('a.example')&&!PathPrefix('/admin')":    "only Host and PathPrefix",
 		"routers.a.rule=Host('a.example')&&ClientIP('10.0.0.0/8')":   "only Host and PathPrefix",
@@ -122,8 +122,8 @@ func TestIngressLinesKeepTheProtectionOfTraefiksRouters(t *testing.T) {
 		{optIn, password, login + ", a.example/admin.php port=80", "a.example/admin.php"},
 		{optIn, password, login, ""},
 
-		{optIn, public + "routers.b.middlewares=other@file", "", "may guard"},
-		{optIn, public + "routers.b.tls.options=mtls@file", "", "may guard"},
+		{optIn, public + "routers.b.middlewares=other@file", "", "may restrict"},
+		{optIn, public + "routers.b.tls.options=mtls@file", "", "may restrict"},
 		{optIn, public + "routers.b.middlewares=other@file", "allow=10.1.0.0/16", ""},
 		{optIn, redirect + "routers.b.rule=Host('a.example')", "", ""},
 
@@ -156,7 +156,7 @@ func TestIngressLinesKeepTheGuardsOfOtherProxies(t *testing.T) {
 	for _, c := range []struct{ keys, options, want string }{
 		{password, "allow=10.0.0.0/8", "asks for a login"},
 		{password, "forward_auth=sso:80/", ""},
-		{snippet, "", "may guard"},
+		{snippet, "", "may restrict"},
 		{snippet, "allow=10.0.0.0/8", ""},
 		{"labels: {caddy: a.example, caddy.reverse_proxy: a, caddy.encode: gzip}", "", ""},
 		{internal, "", "only private networks"},

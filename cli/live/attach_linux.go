@@ -27,7 +27,7 @@ func (h *host) attach() (original string, err error) {
 	if err := h.checkRecord(); err != nil {
 		return "", err
 	}
-	if h.hasPlaceholder() {
+	if h.hasStub() {
 		return "", h.resume()
 	}
 
@@ -43,7 +43,7 @@ func (h *host) attach() (original string, err error) {
 // check has the refusals of attach, as far as they can be known before the volume is filled. It changes nothing, and returns the
 // first symbolic link in the directory.
 func (h *host) check() (link string, err error) {
-	if err := h.checkRecord(); err != nil || h.hasPlaceholder() {
+	if err := h.checkRecord(); err != nil || h.hasStub() {
 		return "", err
 	}
 	if err := h.checkOriginal(); err != nil {
@@ -72,14 +72,14 @@ func (h *host) checkRecord() error {
 	return h.checkHolder()
 }
 
-// checkFileSystem tries the calls that a placeholder at a path needs, on the nearest directory above it.
+// checkFileSystem tries the calls that a stub at a path needs, on the nearest directory above it.
 func checkFileSystem(path string) error {
 	above := filepath.Dir(path)
 	for isMissing(above) {
 		above = filepath.Dir(above)
 	}
 
-	e, err := openEntry(above + "/placeholder")
+	e, err := openEntry(above + "/stub")
 	if err != nil {
 		return err
 	}
@@ -157,8 +157,8 @@ func (h *host) checkGrants() error {
 	return nil
 }
 
-// hasPlaceholder reports whether an earlier command has replaced the directory, perhaps at another path.
-func (h *host) hasPlaceholder() bool {
+// hasStub reports whether an earlier command has replaced the directory, perhaps at another path.
+func (h *host) hasStub() bool {
 	if layer, _ := livedir.LayerAt(h.table, h.Path); layer != livedir.Bare {
 		return layer != livedir.Foreign
 	}
@@ -169,14 +169,14 @@ func (h *host) hasPlaceholder() bool {
 	}
 	defer e.parent.Close()
 
-	placeholder, err := e.openPlaceholder()
-	placeholder.Close()
+	stub, err := e.openStub()
+	stub.Close()
 	return err == nil
 }
 
-// noteHandle gives the request's directory the handle of its placeholder, which is at a path for now.
-func (h *host) noteHandle(placeholder string) (err error) {
-	h.Handle, err = livedir.HandleOf(placeholder)
+// noteHandle gives the request's directory the handle of its stub, which is at a path for now.
+func (h *host) noteHandle(stub string) (err error) {
+	h.Handle, err = livedir.HandleOf(stub)
 	return err
 }
 
@@ -189,14 +189,14 @@ func (h *host) record() error {
 	return h.writeList(list)
 }
 
-// resume completes a directory that has its placeholder.
+// resume completes a directory that has its stub.
 func (h *host) resume() error {
 	// No request makes Docker's volume writable.
 	if old := h.list.At(h.Path); old != nil && old.IsReadOnly() {
 		h.DockerVolume, h.Original = old.DockerVolume, old.Original
 	}
 
-	if err := replacePlaceholder(h.Path, func(e entry) error { return h.noteHandle(e.path()) }); err != nil {
+	if err := replaceStub(h.Path, func(e entry) error { return h.noteHandle(e.path()) }); err != nil {
 		return err
 	}
 	if err := h.record(); err != nil {
@@ -283,8 +283,8 @@ func (h *host) compareOriginal() error {
 	return nil
 }
 
-// makePlaceholder creates a placeholder with its guard at a path, or else beside it, and returns the path that it has used.
-func makePlaceholder(path string) (string, error) {
+// makeStub creates a stub with its guard at a path, or else beside it, and returns the path that it has used.
+func makeStub(path string) (string, error) {
 	e, err := openEntry(path)
 	if err != nil {
 		return "", err
@@ -301,7 +301,7 @@ func makePlaceholder(path string) (string, error) {
 	}
 
 	if err := guard(e); err != nil {
-		if removePlaceholder(e.path()) != nil {
+		if removeStub(e.path()) != nil {
 			_ = unix.Unlinkat(e.fd(), e.name, unix.AT_REMOVEDIR) // its file system has no attributes
 		}
 		return "", err
@@ -309,7 +309,7 @@ func makePlaceholder(path string) (string, error) {
 	return e.path(), nil
 }
 
-// guard turns a new directory into a placeholder, mounts its guard, and confirms that root is refused.
+// guard turns a new directory into a stub, mounts its guard, and confirms that root is refused.
 func guard(e entry) error {
 	directory, err := e.open()
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"colloid.net/ipc/fence"
 )
 
-// detach is root's half of `colloid volumes detach`. The entry goes last, because a placeholder without one would lose its guard.
+// detach is root's half of `colloid volumes detach`. The entry goes last, because a stub without one would lose its guard.
 // It returns response.Disarmed.
 func (h *host) detach() (disarmed []string, err error) {
 	layer, mount := livedir.LayerAt(h.table, h.Path)
@@ -28,12 +28,12 @@ func (h *host) detach() (disarmed []string, err error) {
 	switch {
 	case layer == livedir.Foreign:
 		return nil, errors.New("something else is mounted there\n  Unmount that first.")
-	case h.NoData && h.hasPlaceholder():
+	case h.NoData && h.hasStub():
 		err = h.giveBack()
 	case h.NoData:
 	case layer == livedir.Volume:
 		disarmed, err = h.copyOut(mount)
-	case h.hasPlaceholder():
+	case h.hasStub():
 		return nil, errors.New("the directory is locked, because this host has not mounted its volume\n  See `colloid status`.")
 	default:
 		return nil, errors.New("the directory has been moved or replaced\n" +
@@ -121,7 +121,7 @@ func (h *host) copyOut(mount hostaccess.Mount) (disarmed []string, err error) {
 		return nil, errors.New("this host has lost the volume during the copy\n  Repeat the command.")
 	}
 
-	return disarmed, replacePlaceholder(h.Path, func(e entry) error {
+	return disarmed, replaceStub(h.Path, func(e entry) error {
 		private, err := entry{e.parent, sibling.name}.openPrivate() // a rename needs both parents in one mount
 		if err != nil {
 			return err

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file sets aside the directory that a placeholder replaces, its original, and puts that of Docker's volume back.
+// This file sets aside the directory that a stub replaces, its original, and puts that of Docker's volume back.
 
 func (h *host) isKeptBeside() bool { return isKeptBeside(h.table, h.Project, h.Directory) }
 
@@ -26,7 +26,7 @@ func (h *host) shorten(path string) string {
 	return strings.TrimPrefix(path, h.Project+"/")
 }
 
-// replace makes a guarded placeholder, and exchanges it with the directory in one step. The placeholder begins at the path
+// replace makes a guarded stub, and exchanges it with the directory in one step. The stub begins at the path
 // to which the directory goes, so a file system that cannot guard it has lost nothing.
 func (h *host) replace() (original string, err error) {
 	exists := !isMissing(h.Path)
@@ -41,38 +41,38 @@ func (h *host) replace() (original string, err error) {
 		}
 	}
 
-	placeholder, err := makePlaceholder(draft)
+	stub, err := makeStub(draft)
 	if err != nil {
 		return "", fmt.Errorf("it cannot be locked on this file system: %w", err)
 	}
 	if exists && h.IsReadOnly() {
-		h.Original = placeholder
+		h.Original = stub
 	}
 
-	hasMoved, err := h.install(placeholder, exchange)
+	hasMoved, err := h.install(stub, exchange)
 	switch {
 	case err != nil && !hasMoved:
-		return "", errors.Join(err, removePlaceholder(placeholder), h.writeList(h.list))
+		return "", errors.Join(err, removeStub(stub), h.writeList(h.list))
 	case err != nil || !exists:
 		return "", err
 	case h.isKeptBeside() && !h.IsReadOnly(): // only root can enter Docker's directories, and their modes must survive
-		return placeholder, keepOthersOut(placeholder)
+		return stub, keepOthersOut(stub)
 	}
-	return h.shorten(placeholder), nil
+	return h.shorten(stub), nil
 }
 
-// install lists the directory, and renames a placeholder to its path. flags are those of renameat2(2).
-func (h *host) install(placeholder string, flags uint) (hasMoved bool, err error) {
-	if err := h.noteHandle(placeholder); err != nil {
+// install lists the directory, and renames a stub to its path. flags are those of renameat2(2).
+func (h *host) install(stub string, flags uint) (hasMoved bool, err error) {
+	if err := h.noteHandle(stub); err != nil {
 		return false, err
 	}
 
-	// After a power cut, an entry without its placeholder raises an alarm. A placeholder without its entry would have no guard.
+	// After a power cut, an entry without its stub raises an alarm. A stub without its entry would have no guard.
 	if err := h.record(); err != nil {
 		return false, err
 	}
 
-	err = replacePlaceholder(placeholder, func(e entry) error {
+	err = replaceStub(stub, func(e entry) error {
 		target, err := openEntry(h.Path) // a rename needs both parents in one mount
 		if err != nil {
 			return err
@@ -81,7 +81,7 @@ func (h *host) install(placeholder string, flags uint) (hasMoved bool, err error
 
 		err = unix.Renameat2(e.fd(), e.name, target.fd(), target.name, flags)
 		hasMoved = err == nil
-		return os.NewSyscallError("move the directory to "+placeholder, err)
+		return os.NewSyscallError("move the directory to "+stub, err)
 	})
 	return hasMoved, err
 }
@@ -150,13 +150,13 @@ func (h *host) makeParents(relative string, isOriginal bool) error {
 	return hand(ignore, err)
 }
 
-// giveBack removes the placeholder. Docker needs the directory of its volume, and gets the original, or else an empty one.
+// giveBack removes the stub. Docker needs the directory of its volume, and gets the original, or else an empty one.
 func (h *host) giveBack() error {
 	if !h.IsReadOnly() {
-		return removePlaceholder(h.Path)
+		return removeStub(h.Path)
 	}
 
-	return replacePlaceholder(h.Path, func(e entry) error {
+	return replaceStub(h.Path, func(e entry) error {
 		original := filepath.Base(h.Original)
 		if h.Original == "" || isMissing(h.Original) {
 			original = e.name + ".empty"

@@ -160,30 +160,30 @@ func setImmutable(directory *os.File, isImmutable bool) error {
 	return nil
 }
 
-// errNoPlaceholder means that a directory has something of its own.
-var errNoPlaceholder = errors.New("it is not the placeholder of a live directory")
+// errNoStub means that a directory has something of its own.
+var errNoStub = errors.New("it is not the stub of a live directory")
 
-// openPlaceholder opens a placeholder on which nothing is mounted. An interrupted command may have left it mutable.
-func (e entry) openPlaceholder() (*os.File, error) {
-	placeholder, err := e.open()
+// openStub opens a stub on which nothing is mounted. An interrupted command may have left it mutable.
+func (e entry) openStub() (*os.File, error) {
+	stub, err := e.open()
 	if err != nil {
 		return nil, err
 	}
 
 	var status unix.Stat_t
-	names, _ := placeholder.Readdirnames(1)
-	isRootsOwn := unix.Fstat(int(placeholder.Fd()), &status) == nil && status.Mode&0o7777 == 0 && status.Uid == 0
+	names, _ := stub.Readdirnames(1)
+	isRootsOwn := unix.Fstat(int(stub.Fd()), &status) == nil && status.Mode&0o7777 == 0 && status.Uid == 0
 	if !isRootsOwn || len(names) > 0 {
-		placeholder.Close()
-		return nil, errNoPlaceholder
+		stub.Close()
+		return nil, errNoStub
 	}
-	return placeholder, nil
+	return stub, nil
 }
 
 // beneath calls work in a mount namespace in which no live directory is mounted on a path. work gets the entry at that path.
 //
 // Linux refuses to rename or remove a directory only if it is a mount point in the caller's own namespace. The rest of the host
-// therefore keeps its guard until the very call that replaces the placeholder, and never sees that empty directory.
+// therefore keeps its guard until the very call that replaces the stub, and never sees that empty directory.
 func beneath(path string, work func(entry) error) error {
 	result := make(chan error)
 	var run func()
@@ -232,29 +232,29 @@ func workBeneath(path string, work func(entry) error) error {
 	return work(e)
 }
 
-// removePlaceholder removes the placeholder at a path, and with it all mounts on it.
-func removePlaceholder(path string) error {
-	return replacePlaceholder(path, func(e entry) error { return unix.Unlinkat(e.fd(), e.name, unix.AT_REMOVEDIR) })
+// removeStub removes the stub at a path, and with it all mounts on it.
+func removeStub(path string) error {
+	return replaceStub(path, func(e entry) error { return unix.Unlinkat(e.fd(), e.name, unix.AT_REMOVEDIR) })
 }
 
-// replacePlaceholder lets change rename or remove the placeholder at a path, and makes that durable. If the placeholder still exists
+// replaceStub lets change rename or remove the stub at a path, and makes that durable. If the stub still exists
 // afterwards, it is immutable.
-func replacePlaceholder(path string, change func(entry) error) error {
+func replaceStub(path string, change func(entry) error) error {
 	return beneath(path, func(e entry) error {
-		placeholder, err := e.openPlaceholder()
+		stub, err := e.openStub()
 		if err != nil {
 			return err
 		}
-		defer placeholder.Close()
+		defer stub.Close()
 
-		if err := setImmutable(placeholder, false); err != nil {
+		if err := setImmutable(stub, false); err != nil {
 			return err
 		}
 		err = change(e)
 
 		var status unix.Stat_t
-		if unix.Fstat(int(placeholder.Fd()), &status) != nil || status.Nlink > 0 {
-			err = errors.Join(err, setImmutable(placeholder, true))
+		if unix.Fstat(int(stub.Fd()), &status) != nil || status.Nlink > 0 {
+			err = errors.Join(err, setImmutable(stub, true))
 		}
 		if err != nil {
 			return err

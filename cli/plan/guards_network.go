@@ -241,7 +241,7 @@ func notePublicPorts(_ *judge, st *Step) (messages []string) {
 
 	ports := strings.Join(open, ", ")
 	if len(st.Spec.AuthServices()) > 0 {
-		messages = append(messages, fmt.Sprintf("warning: forward_auth does not guard the published ports of %s, "+
+		messages = append(messages, fmt.Sprintf("warning: forward_auth does not protect the published ports of %s, "+
 			"where clients can forge the user's name\n  Remove %s from its ports.", st.Name(), ports))
 	}
 	return append(messages, fmt.Sprintf("%s opens %s on public addresses", st.Name(), ports))
@@ -252,8 +252,8 @@ func notePublicPorts(_ *judge, st *Step) (messages []string) {
 func noteOpenedRoutes(j *judge, st *Step) (messages []string) {
 	for _, c := range j.guardChanges(st) {
 		if c.isRemoved {
-			messages = append(messages, fmt.Sprintf("warning: %s will no longer be guarded by %s=\n"+
-				"  To keep the guard, deploy a file that has this version of %s and that option.", c.route, c.rule, st.Name()))
+			messages = append(messages, fmt.Sprintf("warning: %s will no longer be restricted by %s=\n"+
+				"  To keep that rule, deploy a file that has this version of %s and that option.", c.route, c.rule, st.Name()))
 		} else {
 			messages = append(messages, fmt.Sprintf("warning: %s returns to an earlier value of %s=", c.route, c.rule))
 		}

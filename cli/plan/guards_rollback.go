@@ -17,8 +17,8 @@ func checkReturningRoutes(j *judge, st *Step) (refusals []accept.Refusal) {
 		if c.isRemoved {
 			refusals = append(refusals, accept.Refusal{
 				Kind: accept.OpenPorts, Object: c.route,
-				Cause:  fmt.Sprintf("the earlier release would open %s, because it lacks the guard %s=", c.route, c.rule),
-				Remedy: fmt.Sprintf("To keep the guard, deploy a file that has that version of %s and that option.", st.Name()),
+				Cause:  fmt.Sprintf("the earlier release would open %s, because it lacks the access rule %s=", c.route, c.rule),
+				Remedy: fmt.Sprintf("To keep that rule, deploy a file that has that version of %s and that option.", st.Name()),
 			})
 		}
 	}

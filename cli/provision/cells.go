@@ -251,7 +251,7 @@ the policy that the cluster file sets for all hosts.
 Existing volumes gain a copy on the new hosts while their services keep running. The command waits for those copies,
 and then says what a dead host would cost. It asks first if each commit would wait for a round trip of over 35 ms.
 
-A new host publishes the cluster's ports too, and no other host's firewall guards them there. The command therefore
+A new host publishes the cluster's ports too, and no other host's firewall protects them there. The command therefore
 refuses while a port other than 80 and 443 is published on all addresses, unless ufw or firewalld opens that port to all.
 
 ` + setupHelp,

@@ -66,7 +66,7 @@ func describeExposure(specs map[string]*workload.Spec) []string {
 		}
 
 		if len(open) > 0 {
-			lines = append(lines, fmt.Sprintf("OPEN port %s of %s on all its addresses, where no other host's firewall guards it",
+			lines = append(lines, fmt.Sprintf("OPEN port %s of %s on all its addresses, where no other host's firewall protects it",
 				strings.Join(open, ", "), client.NameOf(key)))
 		}
 		if len(local) > 0 {
@@ -135,7 +135,7 @@ func openPortRefusals(specs map[string]*workload.Spec, firewalls func() []*firew
 
 			refusals = append(refusals, accept.Refusal{
 				Kind: accept.OpenPorts, Object: port.HostString(),
-				Cause:  fmt.Sprintf("a new host would publish port %s of %s on all its addresses, and no other host's firewall guards it there", port, client.NameOf(key)),
+				Cause:  fmt.Sprintf("a new host would publish port %s of %s on all its addresses, and no other host's firewall protects it there", port, client.NameOf(key)),
 				Remedy: "To keep a port private, publish it on 127.0.0.1 or on one host's address, or first give the new host the same firewall.",
 			})
 		}

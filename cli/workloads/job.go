@@ -70,8 +70,7 @@ is running, ARGUMENT is required, because a second copy of its program could cor
 The dependencies of a Compose service are created or started first. If a deployed dependency differs from the file,
 or is a job that has already run, the command only warns.
 
-On a host, the command asks whether to mount a new volume on its directory, as "colloid up" does. A script must pass
---attach or --attach=false the first time.
+On a host, the command mounts a new volume on its directory, as "colloid up" does, unless you pass --attach=false.
 
 If the job's image is newer than that of a deployed service, as in a migration, the command first takes snapshots of the
 project's volumes. It prints the command that undoes the job, and "colloid rollback --with-data" undoes the job too.

@@ -8,7 +8,7 @@ import (
 	"colloid.net/internal/testenv"
 )
 
-func TestAPlaceholderIsFoundAfterARename(t *testing.T) {
+func TestAStubIsFoundAfterARename(t *testing.T) {
 	testenv.Needs(t, testenv.BlockDevices)
 
 	top := t.TempDir()

@@ -59,15 +59,15 @@ func WithoutVolumes(table hostaccess.Mounts) hostaccess.Mounts {
 	return slices.DeleteFunc(slices.Clone(table), func(m hostaccess.Mount) bool { return slices.Contains(volumes, m) })
 }
 
-// Near returns the path of a guard or a placeholder at, above or below a path, or "". That need not be on the host's list, because a
-// project's directory may have been renamed. Without its guard, only a placeholder at the path itself is found.
+// Near returns the path of a guard or a stub at, above or below a path, or "". That need not be on the host's list, because a
+// project's directory may have been renamed. Without its guard, only a stub at the path itself is found.
 func Near(table hostaccess.Mounts, name string) string {
 	for _, m := range table {
 		if m.IsIDMapped && Overlap(m.Point, name) && layerOf(table, m) == Guard {
 			return m.Point
 		}
 	}
-	if IsPlaceholder(name) {
+	if IsStub(name) {
 		return name
 	}
 	return ""
@@ -79,7 +79,7 @@ type Step int
 // Steps.
 const (
 	Done         Step = iota
-	MountGuard        // on the placeholder
+	MountGuard        // on the stub
 	MountVolume       // on the guard
 	RemoveVolume      // and so uncover the guard
 	Obstructed        // only an operator may remove the topmost mount
@@ -88,7 +88,7 @@ const (
 // NextStep returns the step that brings a directory nearer to showing its volume. device is that of the volume's mounted file system,
 // or "" if the directory must refuse everyone.
 //
-// No step ever uncovers the placeholder, so a process that opens the path gets the current data or an error.
+// No step ever uncovers the stub, so a process that opens the path gets the current data or an error.
 func (d Directory) NextStep(table hostaccess.Mounts, device string) Step {
 	switch layer, top := LayerAt(table, d.Path); {
 	case layer == Bare:

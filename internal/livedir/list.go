@@ -3,8 +3,8 @@
 //
 // A live directory has three layers:
 //
-//   - The placeholder is an empty, immutable directory of root with mode 0. Only root can make one.
-//   - The guard is a mount of the placeholder in which its owner has no ID, so that even root gets EACCES.
+//   - The stub is an empty, immutable directory of root with mode 0. Only root can make one.
+//   - The guard is a mount of the stub in which its owner has no ID, so that even root gets EACCES.
 //   - The volume lies on top while the host has its current data.
 package livedir
 
@@ -28,7 +28,7 @@ type Directory struct {
 	Volume string `json:"volume"`
 	// FollowsLinks lets the host's programs follow the symbolic links in the volume, which a container may have made.
 	FollowsLinks bool `json:"follow_symlinks,omitempty"`
-	// Handle finds the placeholder after a directory above it has been renamed; see HandleOf. Format 2 has recorded none.
+	// Handle finds the stub after a directory above it has been renamed; see HandleOf. Format 2 has recorded none.
 	Handle string `json:"handle,omitempty"`
 
 	// DockerVolume is the name of the volume of Docker whose directory this is, or "".

@@ -27,39 +27,39 @@ func examine(file *os.File) (status unix.Statx_t, err error) {
 
 func isMountRoot(s unix.Statx_t) bool { return s.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 }
 
-// isSealed reports whether a directory has the mode and the attribute of a placeholder. Only root can set that attribute.
+// isSealed reports whether a directory has the mode and the attribute of a stub. Only root can set that attribute.
 func isSealed(s unix.Statx_t) bool {
 	return s.Attributes&unix.STATX_ATTR_IMMUTABLE != 0 && s.Mode&0o7777 == 0
 }
 
-// IsPlaceholder reports whether a path leads to a placeholder or to its guard. Any user can tell.
-func IsPlaceholder(path string) bool {
+// IsStub reports whether a path leads to a stub or to its guard. Any user can tell.
+func IsStub(path string) bool {
 	var status unix.Statx_t
 	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_BASIC_STATS, &status)
 	return err == nil && status.Mode&unix.S_IFMT == unix.S_IFDIR && isSealed(status)
 }
 
-// MountGuardAt mounts the guard on the placeholder at a path, unless something is mounted there. It creates nothing.
+// MountGuardAt mounts the guard on the stub at a path, unless something is mounted there. It creates nothing.
 func MountGuardAt(path string) error {
-	placeholder, err := safepath.OpenDirectory(path)
+	stub, err := safepath.OpenDirectory(path)
 	if err != nil {
 		return err
 	}
-	defer placeholder.Close()
+	defer stub.Close()
 
-	status, err := examine(placeholder)
+	status, err := examine(stub)
 	if err != nil || isMountRoot(status) {
 		return err
 	}
 
-	entries, err := os.ReadDir(PathOf(placeholder))
+	entries, err := os.ReadDir(PathOf(stub))
 	isEmpty := err == nil && len(entries) == 0
 	if !isEmpty || !isSealed(status) || status.Uid != 0 {
 		return fmt.Errorf("%s is not the empty, immutable directory that was attached", path)
 	}
 
 	// The map lacks the ID 0 of the disk. No capability applies to a file whose owner has no ID.
-	return mountMapped(placeholder, placeholder, 0)
+	return mountMapped(stub, stub, 0)
 }
 
 // MountVolumeFrom mounts the directory's volume on its guard. root is the mount point of the volume's group.

@@ -2,5 +2,5 @@
 
 package livedir
 
-// IsPlaceholder reports false, because only a Linux machine can be a host.
-func IsPlaceholder(string) bool { return false }
+// IsStub reports false, because only a Linux machine can be a host.
+func IsStub(string) bool { return false }

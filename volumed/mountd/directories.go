@@ -244,7 +244,7 @@ func runBootGuards(state, path string) error {
 		fmt.Fprintf(os.Stderr, "cannot guard %s: %v\n", path, err)
 		children.Go(func() {
 			if err := runBounded(context.Background(), self("guard-moved", path, list.At(path).Handle)); err != nil {
-				fmt.Fprintf(os.Stderr, "cannot guard the placeholder of %s elsewhere: %v\n", path, err)
+				fmt.Fprintf(os.Stderr, "cannot guard the stub of %s elsewhere: %v\n", path, err)
 			}
 		})
 	}
@@ -252,7 +252,7 @@ func runBootGuards(state, path string) error {
 	return nil
 }
 
-// stepGuardMoved guards the placeholder that has left a path. The volume does not follow, because root has agreed only to that path.
+// stepGuardMoved guards the stub that has left a path. The volume does not follow, because root has agreed only to that path.
 func stepGuardMoved(path, handle string) error {
 	now, err := livedir.Locate(path, handle)
 	if err != nil {

@@ -249,7 +249,7 @@ func scenarios() []scenario {
 			before: block("spread blog-db", "alias sql") + db(""), after: db("alias sql"), through: allUpdates,
 		},
 		{
-			code: plan.CodeRouteOpened, level: note, says: "no longer be guarded by allow=",
+			code: plan.CodeRouteOpened, level: note, says: "no longer be restricted by allow=",
 			before: db(route + " allow=192.0.2.0/24"), after: db(route),
 			through: []string{apply, dryRun, fromFile, take, withData, rollback + " --accept open-ports"},
 		},

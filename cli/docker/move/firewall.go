@@ -86,7 +86,7 @@ func (set *Set) refusePorts(rules *firewall.Rules, ports []publicPort) (refusals
 	// Copied to the input, these rules would close SSH or guard nothing.
 	if limits := rules.DockerUserLimits(); len(limits) > 0 {
 		r := accept.Refusal{Kind: accept.DockerUser, Remedy: seeGuide}
-		r.Cause = "the chain DOCKER-USER guards Docker's containers with these rules, and would not guard Colloid's:\n    " + strings.Join(limits, "\n    ")
+		r.Cause = "the chain DOCKER-USER protects Docker's containers with these rules, and would not protect Colloid's:\n    " + strings.Join(limits, "\n    ")
 		if isTranslated {
 			r.Remedy = "Once no port is refused, ufw's input rules admit the same IPv4 clients. They do not limit the containers' outgoing traffic."
 		}
@@ -96,7 +96,7 @@ func (set *Set) refusePorts(rules *firewall.Rules, ports []publicPort) (refusals
 	if limits := rules.ForwardLimits(); len(limits) > 0 && len(ports) > 0 && !rules.DropsInput() {
 		refusals = append(refusals, accept.Refusal{
 			Kind:   accept.Firewall,
-			Cause:  "the forwarding rules in " + strings.Join(limits, " and ") + " may guard Docker's ports, and would not guard Colloid's",
+			Cause:  "the forwarding rules in " + strings.Join(limits, " and ") + " may protect Docker's ports, and would not protect Colloid's",
 			Remedy: seeGuide,
 		})
 	}

@@ -25,7 +25,7 @@ func (h Host) firewall(add report) string {
 	}
 
 	if firewalls.DockerUserCanDrop() {
-		add(Warn, "the chain DOCKER-USER does not guard Colloid's ports, and may drop the traffic of containers", "follow "+firewalls.Guide)
+		add(Warn, "the chain DOCKER-USER does not protect Colloid's ports, and may drop the traffic of containers", "follow "+firewalls.Guide)
 	}
 	if len(known) > 0 {
 		return "" // that program manages the chains, and would discard rules that are added by hand
@@ -61,7 +61,7 @@ func (h Host) firewall(add report) string {
 			}
 			add(Warn, "chain "+name+" drops forwarded traffic by default, which cuts off containers",
 				fix+strings.Join(firewalls.ExemptContainers(name, "forward"), "\n")+
-					"\nif that chain guards a published port, first write input rules for the port")
+					"\nif that chain protects a published port, first write input rules for the port")
 		}
 	}
 

@@ -22,7 +22,7 @@ guard() { $mountd guard $group "$(entry "$@")"; }
 show() { $mountd show $group "[$(entry "$@")]"; }
 fails() { if "$@"; then echo "succeeded: $*"; exit 1; fi; }
 
-# Only root's placeholder is mounted on, and no link leads to one.
+# Only root's stub is mounted on, and no link leads to one.
 mkdir -m 0 shop/mutable shop/data; chattr +i shop/data; ln -s shop link; ln -s data shop/link
 for path in victim/data shop/mutable shop/missing link/data shop/link; do fails guard $path; fails show $path; done
 test ! -e shop/missing
@@ -40,7 +40,7 @@ grep /srv/disk/shop/data /proc/self/mountinfo | tail -1 | grep nosuid,nodev
 
 $mountd hide $group ""; fails ls shop/data; $mountd hide $group ""; fails ls shop/data
 
-# A hidden path is guarded like any other. System paths and keys are never mounted on, even if they have root's placeholder.
+# A hidden path is guarded like any other. System paths and keys are never mounted on, even if they have root's stub.
 mkdir -m 0 shop/.cache shop/.ssh; chattr +i shop/.cache shop/.ssh
 guard shop/.cache; show shop/.cache; fails cat shop/.cache/link
 fails guard shop/.ssh; fails show shop/.ssh; ls shop/.ssh
