@@ -235,10 +235,7 @@ func TestWithoutWriteBackOnlyReadinessFlushes(t *testing.T) {
 	}
 
 	// The kernel may write a file back at any time, so this looks for the process that would do it.
-	for pid := range f.owner.Running("mountd") {
-		arguments, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if bytes.Contains(arguments, []byte("write-back")) {
-			t.Error("the holder flushes the volume periodically")
-		}
+	if flushesVolume(f.owner) {
+		t.Error("the holder flushes the volume periodically")
 	}
 }

@@ -38,6 +38,18 @@ var speedMutants = []mutant{
 		edits: []edit{{"o.MaySkipSchema && hasDoubtfulName(document, details.ConfigFiles)", "o.MaySkipSchema && len(document) < 0"}},
 		suite: suite{"cli/compose", "TestSkippingTheSchemaSelectsNoOtherProject"},
 	},
+	{
+		name:  "resting-volume-commits-too-late",
+		file:  "volumed/mountd/ext4.go",
+		edits: []edit{{",commit=3", ",commit=600"}},
+		suite: suite{"test/e2e", "TestWritesAfterARestSurviveAPowerCut"},
+	},
+	{
+		name:  "resting-volume-keeps-its-write-back",
+		file:  "volumed/mountd/writeback.go",
+		edits: []edit{{" && time.Since(k.active) < restAfter", ""}},
+		suite: suite{"test/e2e", "TestWritesAfterARestSurviveAPowerCut"},
+	},
 }
 
 func init() { mutants = append(mutants, speedMutants...) }

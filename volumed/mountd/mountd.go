@@ -294,7 +294,7 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 
 // self returns a command that runs this version of the program, even if an upgrade has replaced its file.
 func self(arguments ...string) *exec.Cmd {
-	// A host has two such processes for each volume. By default, each would collect its garbage only at 4 MiB.
+	// A host has one or two such processes for each volume. By default, each would collect its garbage only at 4 MiB.
 	environment := []string{"GOMAXPROCS=1", "GOGC=25", resident.Variable()}
 	return &exec.Cmd{Path: "/proc/self/exe", Args: append([]string{"mountd"}, arguments...), Env: environment, Dir: "/"}
 }
