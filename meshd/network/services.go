@@ -197,6 +197,10 @@ func (c *Controller) instances(self wire.CellID, s *service) (list []instance) {
 			rank: rankOf(e.State, p.observed.health), digest: e.Digest,
 		}
 
+		if e.Superseded {
+			i.rank = max(i.rank, unready)
+		}
+
 		isRunning := e.State == schema.EndpointStarting || e.State == schema.EndpointUnready
 		i.isFallback = isRunning && !e.Ousted && p.observed.health == healthy
 

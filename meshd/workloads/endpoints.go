@@ -19,6 +19,7 @@ type record struct {
 	slot uint16
 	schema.CellEndpoint
 	received clock.Instant // when it was last read from the store
+	served   uint32        // the generation that last had the clients; see noteServing
 	// What the record contributes to its cell's view.
 	footprint placement.Footprint
 	counted   int
@@ -67,6 +68,24 @@ func (r *record) find(digest uint64) *schema.EndpointInstance {
 		return &r.Instances[at]
 	}
 	return nil
+}
+
+// noteServing remembers the latest generation that is ready. A restart during a probation stops both revisions, and the later one may
+// exit first.
+func (r *record) noteServing() {
+	var latest uint32
+	for i := range r.Instances {
+		if instance := &r.Instances[i]; instance.State == schema.EndpointReady && !instance.Failed {
+			latest = max(latest, instance.Generation)
+		}
+	}
+	r.served = cmp.Or(latest, r.served)
+}
+
+// isSuperseded returns the value of controller.Endpoint.Superseded.
+func (v *workloadView) isSuperseded(on wire.CellID, instance *schema.EndpointInstance) bool {
+	at, _ := v.searchRecord(on, instance.Slot)
+	return instance.State == schema.EndpointStopping && instance.Generation < v.records[at].served
 }
 
 // record returns a replica's record on a cell, creating it if necessary.
@@ -144,6 +163,7 @@ func (o *Orchestrator) viewEndpoint(key string) {
 	r.received = o.host.Now()
 	r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Slot != slot })
 	o.cells.account(r)
+	r.noteServing()
 	loadedFromDisk := o.host.Now() == o.started
 
 	// Instances from before the restart show that this host has a runnerd; see isExpected.
@@ -240,6 +260,7 @@ func (o *Orchestrator) Endpoints(name string) (list []controller.Endpoint) {
 
 			e := controller.Endpoint{EndpointInstance: *instance, Cell: cell, Spec: o.views.specOf(view, instance.Digest)}
 			e.Ousted = e.Spec != nil && len(e.Spec.Volumes) > 0 && o.isOusted(view, cell, instance)
+			e.Superseded = view.isSuperseded(cell, instance)
 
 			// Clients must not be sent to an instance that has lost its volume. One that drains or stops would get them
 			// until its successor is ready.

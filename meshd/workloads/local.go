@@ -230,6 +230,7 @@ func (sv *supervisor) followHost(view *workloadView) {
 			return cmp.Compare(publishOrder(&a), publishOrder(&b))
 		})
 		sv.cells.account(r)
+		r.noteServing()
 	}
 }
 

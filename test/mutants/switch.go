@@ -27,6 +27,12 @@ var switchMutants = []mutant{
 		suite: suite{"test/sim", "TestSwitch_WaitsForTheEdgesAndForAPortThatItCloses"},
 	},
 	{
+		name:  "switch-is-undone-by-a-restart",
+		file:  "meshd/workloads/endpoints.go",
+		edits: []edit{{"r.served = cmp.Or(latest, r.served)", "r.served = latest"}},
+		suite: suite{"test/sim", "TestSwitch_StopDuringAProbationLeavesTheOldVersionWithoutClients"},
+	},
+	{
 		name:  "second-update-stops-the-serving-container",
 		file:  "meshd/workloads/decide/probation.go",
 		edits: []edit{{" && !p.keepsTraffic(r, x)", ""}},

@@ -146,6 +146,29 @@ func TestSwitch_RollbackReturnsTheTrafficAtOnce(t *testing.T) {
 	s.expectTotals(2, 1)
 }
 
+func TestSwitch_StopDuringAProbationLeavesTheOldVersionWithoutClients(t *testing.T) {
+	t.Parallel()
+	lingers := func(w *workload.Spec) { w.Image, w.StopGraceSeconds = programRegistry+imageLingers, 20 }
+	stopped := func(w *workload.Spec) { w.Replicas = 0 }
+
+	for _, next := range []func(*workload.Spec){stopsFirst, stopped} {
+		s := newSwitchSite(t, 1, 3, Machine{}, lingers)
+		home := s.hostOf(switchKey)
+		s.update(1, 8*time.Second)
+		s.releaseVersion(2, next)
+
+		for range 500 {
+			s.pass(20 * time.Millisecond)
+			if s.oldestAnswer() == 0 {
+				t.Fatalf("the old version answers: %+v", s.first().Workload(switchKey))
+			}
+		}
+		if !home.HasProcess(switchKey) {
+			t.Fatal("the old version has not lingered")
+		}
+	}
+}
+
 func TestSwitch_WaitsForTheEdgesAndForAPortThatItCloses(t *testing.T) {
 	t.Parallel()
 	routed := func(w *workload.Spec) {
