@@ -3,6 +3,7 @@ package syncvolume
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -64,9 +65,16 @@ func differingBlocks(image io.ReaderAt, offset int64, data []byte) []blocks.Rang
 // writeDiffering gives a range of a device some data. Each block that it writes costs traffic, and space in the undo log.
 func writeDiffering(device blockDevice, offset int64, data []byte) error {
 	for _, run := range differingBlocks(device, offset, data) {
-		if _, err := device.WriteAt(run.In(data, offset), run.Offset); err != nil {
-			return fmt.Errorf("write the volume at byte %d: %w", run.Offset, err)
+		if err := writeBlocks(device, run.Offset, run.In(data, offset)); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+func writeBlocks(device blockDevice, offset int64, data []byte) error {
+	if _, err := device.WriteAt(data, offset); err != nil {
+		return fmt.Errorf("write the volume at byte %d: %w", offset, err)
 	}
 	return nil
 }
@@ -184,6 +192,31 @@ func (s *stagedDisk) apply(device blockDevice, snapshot io.ReaderAt, changed blo
 func receiverFor(device blockDevice, lost blocks.Set) blocks.Receiver {
 	put := func(offset int64, data []byte) error { return writeDiffering(device, offset, data) }
 	return blocks.Receiver{Present: device, Put: put, Lost: lost}
+}
+
+// receiverForEmpty is like receiverFor, but reads only what it has written, so that an interrupted download can resume.
+func receiverForEmpty(device blockDevice, lost blocks.Set) blocks.Receiver {
+	present := writtenSegments{device, blocks.Set{}}
+	put := func(offset int64, data []byte) error {
+		present.written.Add(blocks.Range{Offset: offset, Length: int64(len(data))})
+		return writeBlocks(device, offset, data)
+	}
+	return blocks.Receiver{Present: present, Put: put, Lost: lost}
+}
+
+var errNotWritten = errors.New("the segment has not been written")
+
+// writtenSegments reads only the segments of a device that have written blocks.
+type writtenSegments struct {
+	device  io.ReaderAt
+	written blocks.Set
+}
+
+func (w writtenSegments) ReadAt(p []byte, offset int64) (int, error) {
+	if !w.written.Touches(offset) {
+		return 0, errNotWritten
+	}
+	return w.device.ReadAt(p, offset)
 }
 
 // finishImage zeroes the blocks that an image lacks. The journal keeps its disk space even where it has only zeros, as after mkfs, so that

@@ -244,7 +244,12 @@ func (g *group) restoreDisk(ctx context.Context, backup archive.Download) error 
 			return err
 		}
 
-		covered, err := backup.ReadDisk(ctx, receiverFor(device, lost))
+		receiver := receiverFor(device, lost)
+		if q.IsNew && !hasBegun(listing, q) {
+			receiver = receiverForEmpty(device, lost)
+		}
+
+		covered, err := backup.ReadDisk(ctx, receiver)
 		if err != nil {
 			canResume = !errors.Is(err, archive.ErrUnitAway) && !errors.Is(err, holder.ErrNoSpace)
 			return err
