@@ -42,6 +42,7 @@ func cutPowerAfterARest(t *testing.T, hosts int) {
 	for _, way := range []string{"mmap", "call"} {
 		f.watchdog.Reset(syncWatchdogPeriod)
 		f.served(f.Running(), "ok")
+		f.countTo(1)
 		f.writeMarker("none")
 		file, err := os.OpenFile(f.markerPath(), os.O_RDWR, 0)
 		f.must(err)
