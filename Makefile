@@ -136,7 +136,7 @@ soak: ## run the tests of test-full at a larger size, and 10,000 simulator seeds
 race: ## run the tests that start no cluster with the race detector (needs a C compiler)
 	@CGO_ENABLED=1 COLLOID_SAMPLE=1 $(TIERS) race $$($(GO) list $(PACKAGES) | grep -v colloid.net/test/sim)
 
-bench-%: build ## run the benchmarks docker, boot, core, packages, net, volume, edge, vip, scale, cluster or move; see test/bench/run
+bench-%: build ## run the benchmarks docker, boot, releases, core, packages, net, volume, edge, vip, scale, cluster or move; see test/bench/run
 	@set -f; test/bench/run $* $$ARGS
 
 .PHONY: vm

@@ -543,33 +543,6 @@ func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
 	f.expect(http.MethodGet, "shop", 1)
 }
 
-// TestCostOfGoingBack logs how long a release, a rollback and a copy take with 1 GiB of data.
-func TestCostOfGoingBack(t *testing.T) {
-	testenv.Suite(t, "bench-volume")
-	testenv.Admit(t, testenv.Exclusive)
-	if !inPrivateMounts(t) {
-		return
-	}
-
-	f := shopFixture{startBackups(t, 3, syncHelpers...)}
-	f.apply(0, "", "shop", "")
-	f.expect(http.MethodPost, "shop", 1)
-	owner, err := cluster.WaitVolume(t.Context(), f.Running(), "shop-db-0", "ok")
-	f.must(err)
-	f.must(shellIn(owner.Directory, "cd mountd/groups/shop-db-0/live/shop-db-data; head -c 1G /dev/urandom >large; sync -f ."))
-	f.colloid(0, "", "volume", "snapshot", "shop-db")
-
-	// Without --wait, the command does little else than wait for the snapshots.
-	f.colloid(0, "release 2", "apply", allowTemporary, "-f", f.file("shop", "env RELEASE 2"))
-	f.apply(0, "", "shop", "env RELEASE 2")
-	f.expect(http.MethodPost, "shop", 2)
-
-	f.colloid(0, "", "rollback", "shop", "1", "--with-data", "--yes", "--wait")
-	f.expect(http.MethodGet, "shop", 1)
-	f.apply(0, "", "staging", "", "--data-from", "shop")
-	f.expect(http.MethodGet, "staging", 1)
-}
-
 func TestAProjectGoesBackOnFullDisksAndWithItsSecrets(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

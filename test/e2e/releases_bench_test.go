@@ -1,0 +1,66 @@
+package e2e
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
+)
+
+// TestBenchmarkReleases prints the times of the commands that Docker lacks, on one host, with little data and with 1 GiB.
+func TestBenchmarkReleases(t *testing.T) {
+	testenv.Suite(t, "bench-releases")
+	s := startUpdatedShop(t, cluster.Options{Helpers: []string{"consoled"}})
+	data := filepath.Join(s.cell.Directory, "mountd/groups/shop-data-0/live/shop-data")
+
+	for _, mib := range []int{1, 1024} {
+		s.check(shellIn(data, fmt.Sprintf("head -c %dM /dev/urandom >large; sync -f .", mib)))
+		timed := func(name string, work func()) {
+			began := time.Now()
+			work()
+			fmt.Printf("BENCH %s_%d_mib_s %.2f\n", name, mib, time.Since(began).Seconds())
+		}
+
+		version := fmt.Sprint("v", mib)
+		s.release(shopVersion{name: version})
+		timed("update_check", func() { s.update(0, "shop", "--dry-run") })
+		timed("update", func() { s.updateShop(0, "updated", "") })
+		s.expect("/", version)
+
+		s.must("/order/late")
+		timed("rollback_with_data", func() {
+			s.run(s.cell, 0, "rollback", "shop", "--with-data", "--yes")
+			s.expect("/orders", "first")
+		})
+		s.expect("/", "first")
+		s.awaitState("stateful.shop-app", "ok")
+	}
+
+	tab := startBrowser(t)
+	s.timeFirstView(tab, 1)
+
+	const projects = 100
+	var others strings.Builder
+	for n := range projects - 1 {
+		fmt.Fprintf(&others, "spread p%d-web { image %s; project p%[1]d }\n", n, s.in("idle:1"))
+	}
+	s.run(s.cell, 0, "apply", "--wait", "-f", s.file(others.String()))
+	s.timeFirstView(tab, projects)
+}
+
+// timeFirstView prints the time from the start of `colloid console` until an open browser shows the projects.
+func (s updatedShop) timeFirstView(tab *browser, projects int) {
+	began := time.Now()
+	url, err := s.cell.Serve("console")
+	s.check(err)
+
+	tab.do(chromedp.Navigate(url))
+	tab.shows("main", "shop")
+	fmt.Printf("BENCH console_first_view_%d_projects_s %.2f\n", projects, time.Since(began).Seconds())
+}
