@@ -44,8 +44,8 @@ type journalSite struct {
 
 func startJournalSite(t *testing.T) *journalSite { return startJournalHosts(t, 3) }
 
-func startJournalHosts(t *testing.T, hosts int) *journalSite {
-	options := cluster.Options{Cells: hosts, Named: true, Helpers: []string{"edged"}}
+func startJournalHosts(t *testing.T, hosts int, helpers ...string) *journalSite {
+	options := cluster.Options{Cells: hosts, Named: true, Helpers: append(helpers, "edged")}
 	options.AllowSyncVolumes()
 	options.HelperPolicies["edged"] = "listen http :80\n"
 

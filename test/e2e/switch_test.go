@@ -143,6 +143,7 @@ func TestNoOlderAnswerAfterUp(t *testing.T) {
 
 	for _, hosts := range []int{1, 3} {
 		t.Run(fmt.Sprint(hosts, " hosts"), func(t *testing.T) {
+			t.Parallel()
 			s := startSwitchSite(t, hosts)
 			stop := s.keepVisiting()
 			defer stop()
