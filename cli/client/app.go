@@ -20,6 +20,7 @@ import (
 	"colloid.net/cli/accept"
 	"colloid.net/cli/asroot"
 	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
@@ -35,6 +36,9 @@ type Environment struct {
 	Variable func(string) string // os.Getenv
 	Root     bool                // effective user is root
 	Dialect  Dialect
+	// Listed is set if docker has called the command. It returns the moved projects, with the containers that the command line names,
+	// and those of some workloads, even if the host's list lacks them.
+	Listed func(map[string]*workload.Spec) movedlist.List
 	// AutomaticUntil is set if systemd has called docker by itself, as at a boot. The command waits no longer than this.
 	AutomaticUntil time.Time
 	// Abandon exits the process while Main is still running, like os.Exit. If nil, Main always waits for the command.

@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
 )
 
 // Dialect says which program's command the operator has typed.
@@ -117,6 +118,16 @@ func (a *App) Unalias(name string, precedence Precedence) (reference string, err
 	return reference, err
 }
 
+// MovedList returns this host's list of moved projects; see Environment.Listed. It is empty after an error, which `colloid moved` shows.
+func (a *App) MovedList(specs map[string]*workload.Spec) movedlist.List {
+	if a.Listed != nil {
+		return a.Listed(specs)
+	}
+
+	list, _ := movedlist.Read(a.Variable)
+	return list
+}
+
 // containerNamed returns the container with a name and its project, or nil.
 func (a *App) containerNamed(name string) (LocalProject, *movedlist.Container) {
 	if a.Variable(cmdline.EnvironmentNoProject) != "" {
@@ -131,8 +142,7 @@ func (a *App) containerNamed(name string) (LocalProject, *movedlist.Container) {
 		}
 	}
 
-	list, _ := movedlist.Read(a.Variable) // the name is then not found, and `colloid moved` says why
-	project, c := list.Container(name)
+	project, c := a.MovedList(nil).Container(name)
 	if c == nil || a.HostContext() != "" {
 		return LocalProject{}, nil
 	}

@@ -150,7 +150,8 @@ func (c ContainerState) IsUp() bool {
 }
 
 // ContainerStates returns the states of the listed containers. It leaves out those that do not exist, as after `colloid down`.
-func ContainerStates(s *client.Session, list movedlist.List) (all []ContainerState, err error) {
+// listOf gets the cluster's workloads.
+func ContainerStates(s *client.Session, listOf func(map[string]*workload.Spec) movedlist.List) (all []ContainerState, err error) {
 	status, err := s.Status()
 	if err != nil {
 		return nil, err
@@ -162,7 +163,7 @@ func ContainerStates(s *client.Session, list movedlist.List) (all []ContainerSta
 
 	specs := registers.Specs()
 	rows, _ := psFlags{all: true}.rows(s.App, status, specs) // it fails only for an unknown host
-	for _, project := range list {
+	for _, project := range listOf(specs) {
 		for _, listed := range project.Containers {
 			at := slices.IndexFunc(rows, func(r instanceRow) bool { return r.is(project, listed, specs[r.Workload]) })
 			if at < 0 {
@@ -197,7 +198,7 @@ func (r instanceRow) is(project movedlist.Project, c movedlist.Container, spec *
 // withDockerNames calls the listed containers by their names, which the command docker accepts.
 func withDockerNames(a *client.App, rows []instanceRow, specs map[string]*workload.Spec) []instanceRow {
 	named := []instanceRow{}
-	list, _ := movedlist.Read(a.Variable) // the command has come here through that list
+	list := a.MovedList(specs)
 	for _, r := range rows {
 		var names []string // several if the row stands for all replicas of a stopped service
 		for _, project := range list {

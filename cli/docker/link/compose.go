@@ -24,7 +24,7 @@ type identity struct {
 	isAbove   bool // the Compose file is in a parent of the working directory, where Colloid would not look
 }
 
-func (r *router) compose(target engine.Flags, arguments []string) []step {
+func (r *router) compose(arguments []string) []step {
 	// After an unknown flag, the project is still that of the flags so far.
 	line, unknown := commands.Find("compose").Parse(arguments)
 	f := client.ProjectFlags{
@@ -32,8 +32,8 @@ func (r *router) compose(target engine.Flags, arguments []string) []step {
 	}
 
 	command := line.Arg(0)
-	target.Host, target.Context = cmp.Or(line.Value("host"), target.Host), cmp.Or(line.Value("context"), target.Context)
-	r.list = r.list.On(target.Address(r.environment.Variable))
+	r.target.Host, r.target.Context = cmp.Or(line.Value("host"), r.target.Host), cmp.Or(line.Value("context"), r.target.Context)
+	r.list = r.list.On(r.target.Address(r.environment.Variable))
 
 	isBare := unknown == nil && command == ""
 	asksForHelp := isBare || command == "help" || line.IsSet("help")
@@ -92,6 +92,10 @@ func (r *router) composeCommand(line commands.Line, project *movedlist.Project, 
 	if isDockers || (own.IsSet("help") && !c.IsInColloid()) {
 		return r.unchanged()
 	}
+
+	if slices.Contains(serviceQuestions, name) {
+		r.completeList()
+	}
 	return []step{sparing(composeStep(line, own, project, id), name, own.Value("signal"), project.Name)}
 }
 
@@ -139,17 +143,21 @@ func composeStep(line, own commands.Line, project *movedlist.Project, id identit
 		return inColloid("up", append([]string{"--no-start"}, arguments...)...)
 	case "pull":
 		return pullInDocker{inColloid(command, arguments...), project}
-	case "images", "port", "top", "wait":
-		return askServices(own, project, inColloid("down", "--yes"))
 	}
 
+	if slices.Contains(serviceQuestions, command) {
+		return askServices(own, project, inColloid("down", "--yes"))
+	}
 	if command == "down" && own.IsSet("volumes") && own.NArg() == 0 {
 		return withoutOldVolumes{inColloid(command, arguments...), project}
 	}
 	return inColloid(command, arguments...)
 }
 
-// askServices returns the step for a command of Docker Compose that the link answers itself. down stops the project.
+// serviceQuestions are the commands of Docker Compose that the link answers itself.
+var serviceQuestions = []string{"images", "port", "top", "wait"}
+
+// askServices returns the step for one of the serviceQuestions. down stops the project.
 func askServices(own commands.Line, project *movedlist.Project, down step) step {
 	services := own.Args()
 	if own.Command.Name == "compose port" {
@@ -161,7 +169,7 @@ func askServices(own commands.Line, project *movedlist.Project, down step) step 
 
 	for _, service := range services {
 		if !slices.ContainsFunc(project.Containers, func(c movedlist.Container) bool { return c.Service == service }) {
-			return refusal{exit.Errorf(exit.Failed, "project %s has no container of a service %.80s\n  See `colloid moved`.", project.Name, service)}
+			return refusal{exit.Errorf(exit.Failed, "project %s has no container of a service %.80s\n  See `docker compose ps --all`.", project.Name, service)}
 		}
 	}
 

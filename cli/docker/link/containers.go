@@ -52,14 +52,31 @@ func (r *runner) containers(list movedlist.List) (all []container, err error) {
 	return all, err
 }
 
-func (r *runner) containersIn(s *client.Session, list movedlist.List) (all []container, err error) {
-	states, err := workloads.ContainerStates(s, list)
+// allContainers is like containers for whole projects, and includes the containers that the list lacks.
+func (r *runner) allContainers(list movedlist.List) (all []container, err error) {
+	err = r.with(func(s *client.Session) error {
+		states, err := workloads.ContainerStates(s, func(specs map[string]*workload.Spec) movedlist.List {
+			list = r.added.complete(list, specs)
+			return list
+		})
+		all = r.describe(states, list)
+		return err
+	})
+	return all, err
+}
+
+func (r *runner) containersIn(s *client.Session, list movedlist.List) ([]container, error) {
+	states, err := workloads.ContainerStates(s, func(map[string]*workload.Spec) movedlist.List { return list })
+	return r.describe(states, list), err
+}
+
+func (r *runner) describe(states []workloads.ContainerState, list movedlist.List) (all []container) {
 	shared := &sources{runner: r, files: map[string]*compose.Project{}, images: map[string]*engine.Image{}}
 	for _, state := range states {
 		project, listed := list.Container(state.Name)
 		all = append(all, container{state, project, listed, shared})
 	}
-	return all, err
+	return all
 }
 
 // existing is like containers for a list of one project, and fails if none of them exists.
@@ -91,20 +108,7 @@ func (c container) exitCode() int {
 func (c container) file() (*compose.Project, error) {
 	project := c.project
 	if _, isRead := c.files[project.Name]; !isRead {
-		// The caller's variables may select the files of another project.
-		environment := c.runner.Environment
-		environment.Variable = func(name string) string {
-			if strings.HasPrefix(name, "COMPOSE_") {
-				return ""
-			}
-			return c.runner.Variable(name)
-		}
-
-		flags := client.ProjectFlags{Name: project.Name, Directory: project.Directory, Profiles: []string{"*"}}
-		if !slices.ContainsFunc(project.Files, func(file string) bool { _, err := os.Stat(file); return err != nil }) {
-			flags.Files = project.Files
-		}
-		c.files[project.Name] = load(environment, flags, identity{})
+		c.files[project.Name] = c.runner.composeFile(project)
 	}
 
 	file := c.files[project.Name]
@@ -113,6 +117,24 @@ func (c container) file() (*compose.Project, error) {
 			"  If the file has another name, set COMPOSE_FILE in the project's .env.", c.Name, project.Directory)
 	}
 	return file, nil
+}
+
+// composeFile returns the Compose file of a listed project, or nil if it cannot be read.
+func (r *runner) composeFile(project *movedlist.Project) *compose.Project {
+	// The caller's variables may select the files of another project.
+	environment := r.Environment
+	environment.Variable = func(name string) string {
+		if strings.HasPrefix(name, "COMPOSE_") {
+			return ""
+		}
+		return r.Variable(name)
+	}
+
+	flags := client.ProjectFlags{Name: project.Name, Directory: project.Directory, Profiles: []string{"*"}}
+	if !slices.ContainsFunc(project.Files, func(file string) bool { _, err := os.Stat(file); return err != nil }) {
+		flags.Files = project.Files
+	}
+	return load(environment, flags, identity{})
 }
 
 // dockersImage returns Docker's image of a name, or nil if Docker lacks it or does not answer.

@@ -54,8 +54,10 @@ func (r *router) changeImages(command string, arguments []string) []step {
 		change.names = line.Args()[1:]
 	}
 
-	if project, c := r.list.Container(line.Arg(0)); command == "commit" && c != nil {
-		return []step{refuseContainer(command, project, c)}
+	if command == "commit" {
+		if project, c := r.container(line.Arg(0)); c != nil {
+			return []step{refuseContainer(command, project, c)}
+		}
 	}
 	if len(change.names) == 0 && !change.isLoad {
 		return r.unchanged()

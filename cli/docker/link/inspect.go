@@ -38,7 +38,7 @@ func (r *router) inspect(arguments []string) []step {
 	mayBe := func(other string) bool { return kind == "" || kind == other }
 	hasListed := false
 	for _, name := range line.Args() {
-		project, c := r.list.Container(name)
+		project, c := r.container(name)
 		if c != nil && mayBe("container") {
 			if refusal := refuseFlags(line, project, c); refusal != nil {
 				return []step{refusal}

@@ -48,7 +48,7 @@ func (s projectList) run(r *runner) error {
 
 	// Docker's containers of a listed project only keep its names.
 	rows = slices.DeleteFunc(rows, func(row projectRow) bool { return s.list.Project(row.Name) != nil })
-	containers, failure := r.containers(s.list)
+	containers, failure := r.allContainers(s.list)
 	for _, project := range s.list {
 		if row := s.rowOf(project, containers); row != nil {
 			rows = append(rows, *row)

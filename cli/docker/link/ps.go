@@ -16,8 +16,8 @@ import (
 
 // listing answers `docker ps` with the containers of both Docker and Colloid.
 type listing struct {
-	list    movedlist.List // has only the containers whose names pass the filters
-	docker  []string       // the command line for Docker, without a format
+	list    movedlist.List
+	docker  []string // the command line for Docker, without a format
 	format  psFormat
 	all     bool
 	filters psFilters
@@ -35,10 +35,12 @@ func (r *router) ps(arguments []string) []step {
 		return r.unchanged()
 	}
 
-	l := listing{all: line.IsSet("all"), filters: filtersOf(line.Values("filter"))}
+	l := listing{list: r.list, all: line.IsSet("all"), filters: filtersOf(line.Values("filter"))}
 	l.docker = slices.Concat(r.global, []string{"ps"}, line.Repeat("all", "no-trunc", "filter"))
-	l.list = withNames(r.list, l.filters["name"])
-	if len(l.list) == 0 {
+	if len(l.names()) == 0 {
+		r.completeList()
+	}
+	if len(l.names()) == 0 {
 		return r.unchanged()
 	}
 
@@ -58,23 +60,25 @@ func (r *router) ps(arguments []string) []step {
 	return []step{l}
 }
 
-// withNames returns the projects with only those containers that match one of some patterns, as in Docker's filter. Without
-// patterns, all match.
-func withNames(list movedlist.List, patterns []string) (matching movedlist.List) {
-	isExcluded := func(c movedlist.Container) bool {
-		return len(patterns) > 0 && !slices.ContainsFunc(patterns, func(pattern string) bool {
-			expression, err := regexp.Compile(pattern)
-			return err == nil && (expression.MatchString(c.Name) || expression.MatchString("/"+c.Name))
-		})
-	}
+// passesName reports whether a container's name matches one of the patterns in the filters, as in Docker. Without patterns, all match.
+func (l listing) passesName(name string) bool {
+	patterns := l.filters["name"]
+	return len(patterns) == 0 || slices.ContainsFunc(patterns, func(pattern string) bool {
+		expression, err := regexp.Compile(pattern)
+		return err == nil && (expression.MatchString(name) || expression.MatchString("/"+name))
+	})
+}
 
-	for _, project := range list {
-		project.Containers = slices.DeleteFunc(slices.Clone(project.Containers), isExcluded)
-		if len(project.Containers) > 0 {
-			matching = append(matching, project)
+// names returns the listed names that pass the filters.
+func (l listing) names() (names []string) {
+	for _, project := range l.list {
+		for _, c := range project.Containers {
+			if l.passesName(c.Name) {
+				names = append(names, c.Name)
+			}
 		}
 	}
-	return matching
+	return names
 }
 
 func (s incomplete) run(r *runner) error {
@@ -142,10 +146,11 @@ func (l listing) dockerLines(r *runner) (lines []string, err error) {
 
 // colloidLines returns the formatted containers of Colloid that pass the filters. After an error, it goes on with the others.
 func (l listing) colloidLines(r *runner) (lines []string, failure error) {
-	containers, failure := r.containers(l.list)
+	containers, failure := r.allContainers(l.list)
 	for _, c := range containers {
 		// As in Docker, a filter for a state also finds the containers that do not run.
-		if !l.all && len(l.filters["status"]) == 0 && !c.IsUp() {
+		isHidden := !l.all && len(l.filters["status"]) == 0 && !c.IsUp()
+		if isHidden || !l.passesName(c.Name) {
 			continue
 		}
 

@@ -50,7 +50,7 @@ func (r *router) refuseVolume(project *movedlist.Project, name string) step {
 // refuseMentions refuses a command that names a listed container or volume, and passes any other to Docker.
 func (r *router) refuseMentions(command string, m commands.Mentions) []step {
 	for _, mention := range m.Containers {
-		if project, c := r.list.Container(mention.Name); c != nil {
+		if project, c := r.container(mention.Name); c != nil {
 			return []step{refuseContainer(command, project, c)}
 		}
 	}
@@ -58,6 +58,9 @@ func (r *router) refuseMentions(command string, m commands.Mentions) []step {
 	for _, mention := range m.Volumes {
 		if project := r.list.WithVolume(mention.Name); project != nil {
 			return []step{r.refuseVolume(project, mention.Name)}
+		}
+		if refusal := r.refuseAddedVolume(mention.Name); refusal != nil {
+			return []step{refusal}
 		}
 	}
 	return []step{toDocker{r.arguments, r.warningOf(m)}}

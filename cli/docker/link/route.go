@@ -37,10 +37,11 @@ type toColloid struct {
 // refusal fails with a message.
 type refusal struct{ err error }
 
-// router decides where a command line goes. It asks neither Docker nor the cluster, so that a listed name never reaches
+// router decides where a command line goes. For a listed name it asks neither Docker nor the cluster, so that the name never reaches
 // Docker, whatever has happened to either.
 type router struct {
 	list        movedlist.List
+	added       *additions
 	live        livedir.List
 	environment client.Environment
 	// docker is how advice calls Docker's own program.
@@ -49,6 +50,7 @@ type router struct {
 
 	arguments []string // the whole command line, without the program
 	global    []string // the flags before the command
+	target    engine.Flags
 }
 
 // route returns the steps for a command line of docker or docker-compose.
@@ -58,7 +60,7 @@ func (r *router) route(program string, arguments []string) []step {
 		if r.environment.Variable("DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND") != "" { // Docker's own program runs it as a plugin
 			return r.unchanged()
 		}
-		return r.compose(engine.Flags{}, arguments)
+		return r.compose(arguments)
 	}
 
 	line, err := commands.Find("docker").Parse(arguments)
@@ -67,14 +69,14 @@ func (r *router) route(program string, arguments []string) []step {
 		return r.unchanged()
 	}
 
-	target := engine.Flags{Host: line.Value("host"), Context: line.Value("context"), Config: line.Value("config")}
+	r.target = engine.Flags{Host: line.Value("host"), Context: line.Value("context"), Config: line.Value("config")}
 	words := line.Args()
 	r.global = arguments[:len(arguments)-len(words)]
 	if words[0] == "compose" {
-		return r.compose(target, words[1:])
+		return r.compose(words[1:])
 	}
 
-	r.list = r.list.On(target.Address(r.environment.Variable))
+	r.list = r.list.On(r.target.Address(r.environment.Variable))
 	if len(r.list) == 0 {
 		return r.unchanged()
 	}
@@ -122,19 +124,21 @@ func (r *router) command(name string, arguments []string) []step {
 // parse reads the arguments of a command. If it cannot, it returns the steps that answer the command line.
 func (r *router) parse(command string, arguments []string) (commands.Line, []step) {
 	line, err := commands.Find(command).Parse(arguments)
+	switch {
+	case err == nil && line.IsSet("help"):
+		return line, r.unchanged()
+	case err == nil:
+		return line, nil
+	}
 
 	// With an unknown flag, any word may be the container.
 	for _, word := range arguments {
 		name, _, _ := strings.Cut(word, ":")
-		if project, c := r.list.Container(name); err != nil && c != nil {
+		if project, c := r.container(name); c != nil {
 			return line, refuse("%s, and docker %s cannot take these flags for it: %v", hasMoved(project, c), command, err)
 		}
 	}
-
-	if err != nil || line.IsSet("help") {
-		return line, r.unchanged()
-	}
-	return line, nil
+	return line, r.unchanged()
 }
 
 // inProject returns the step that runs a command of the CLI for some containers of a project. The project's file lets that
@@ -154,7 +158,7 @@ func (r *router) exec(arguments []string) []step {
 		return answer
 	}
 
-	project, c := r.list.Container(line.Arg(0))
+	project, c := r.container(line.Arg(0))
 	if c == nil {
 		return r.unchanged()
 	}
@@ -202,8 +206,12 @@ func (r *router) copy(arguments []string) []step {
 
 	for i, argument := range line.Args() {
 		name, file, isRemote := strings.Cut(argument, ":")
-		project, c := r.list.Container(name)
-		if !isRemote || c == nil || path.IsAbs(argument) {
+		if !isRemote || path.IsAbs(argument) {
+			continue
+		}
+
+		project, c := r.container(name)
+		if c == nil {
 			continue
 		}
 
@@ -220,7 +228,7 @@ func (r *router) logs(arguments []string) []step {
 		return answer
 	}
 
-	project, c := r.list.Container(line.Arg(0))
+	project, c := r.container(line.Arg(0))
 	if c == nil || line.NArg() > 1 {
 		return r.unchanged()
 	}
@@ -234,7 +242,7 @@ func (r *router) askOne(command string, arguments []string) []step {
 		return answer
 	}
 
-	project, c := r.list.Container(line.Arg(0))
+	project, c := r.container(line.Arg(0))
 	switch {
 	case c == nil:
 		return r.unchanged()
@@ -253,7 +261,7 @@ func (r *router) oneByOne(command string, arguments []string) (steps []step) {
 	}
 
 	projectOf := func(name string) *movedlist.Project {
-		project, _ := r.list.Container(name)
+		project, _ := r.container(name)
 		return project
 	}
 	if !slices.ContainsFunc(line.Args(), func(name string) bool { return projectOf(name) != nil }) {

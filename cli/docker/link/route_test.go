@@ -29,6 +29,7 @@ func newRouter(album string, variables map[string]string) *router {
 			Name: "forge", Directory: "/srv/forge", Engine: engine.DefaultAddress,
 			Containers: []movedlist.Container{{Name: "forge", Service: "server", Number: 1}},
 		}},
+		added:       addedTo(nil),
 		environment: client.Environment{Variable: getenv},
 		docker:      "/usr/bin/docker.distrib",
 		hasCompose:  true,
@@ -61,12 +62,7 @@ func describe(s step) string {
 	case imageChange:
 		return fmt.Sprint("docker, and send ", s.names)
 	case listing:
-		var names []string
-		for _, p := range s.list {
-			for _, c := range p.Containers {
-				names = append(names, c.Name)
-			}
-		}
+		names := s.names()
 		if s.format.isDefault {
 			return fmt.Sprint("table of ", names)
 		}

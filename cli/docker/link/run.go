@@ -22,6 +22,7 @@ import (
 	"colloid.net/cli/docker/units"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
 )
 
 // exitNotFound is a shell's exit status for a program that does not exist.
@@ -43,6 +44,7 @@ type runner struct {
 	program string // docker or docker-compose
 	isAlone bool   // the command line has only one step
 
+	added    *additions
 	occasion func() units.Occasion // asks systemd once
 	deadline time.Time             // for an automatic call
 }
@@ -60,7 +62,11 @@ func Main(ctx context.Context, program string, arguments []string, environment c
 
 	_, missing := engine.Program(program, r.Variable)
 	routes := &router{list: list, live: r.liveDirectories(), environment: environment, docker: r.dockerName(), hasCompose: missing == nil}
+	r.added = r.newAdditions(arguments, &routes.target)
+	routes.added = r.added
+
 	steps := routes.route(program, arguments)
+	r.Listed = func(specs map[string]*workload.Spec) movedlist.List { return r.added.complete(routes.list, specs) }
 
 	// Like Docker, go on with the other targets after a failure.
 	status := exit.OK

@@ -40,7 +40,7 @@ func (r *router) runContainer(command string, arguments []string) []step {
 
 	named := len(m.Containers)
 	m.Containers = slices.DeleteFunc(m.Containers, func(mention commands.Mention) bool {
-		_, c := r.list.Container(mention.Name)
+		_, c := r.container(mention.Name)
 		return c != nil && mention.Flag == "volumes-from"
 	})
 
