@@ -178,8 +178,9 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 		return err
 	}
 
+	moving := hostsetup.Moving(s)
 	if len(v.names) == 0 || len(status.Alarms) > 0 {
-		fmt.Fprintln(w, verdict(status))
+		fmt.Fprintln(w, verdict(status, moving))
 		client.PrintAlarms(w, status)
 		fmt.Fprintln(w)
 	}
@@ -197,7 +198,7 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 		printUpdates(w, status)
 		adviseOnNotifications(w, s.App, status)
 		printSelf(w, status.Cell, v.verbose)
-		return printCluster(w, s, status)
+		return printCluster(w, s, status, len(moving) > 0)
 	case len(list) == 1:
 		return printProject(w, s, status, list[0])
 	case len(status.Workloads) == 1:
@@ -216,8 +217,9 @@ func nameReporter(status *api.Status) {
 	}
 }
 
-// verdict sums up a status in one line. It is OK only if every workload can do its work now.
-func verdict(status *api.Status) string {
+// verdict sums up a status in one line. It is OK only if every workload can do its work now. moving has the projects that
+// are on their way from Docker.
+func verdict(status *api.Status, moving []string) string {
 	critical, warnings := countAlarms(status, api.Critical), countAlarms(status, api.Warning)
 	pending := 0
 	for _, w := range status.Workloads {
@@ -234,6 +236,8 @@ func verdict(status *api.Status) string {
 		return "WARNING: " + output.Counted(warnings, "warning")
 	case status.Cell.State == api.PhaseBooting:
 		return "PENDING: this host is catching up with its cluster"
+	case len(moving) > 0:
+		return "PENDING: moving " + strings.Join(moving, ", ") + " from Docker"
 	case pending > 0:
 		return "PENDING: " + output.Counted(pending, "workload") + " not ready yet"
 	case hasUnprotectedData(status):
@@ -285,7 +289,7 @@ func (v statusView) watch(ctx context.Context, a *client.App) error {
 }
 
 // printCluster prints the cells, workloads and conflicts.
-func printCluster(w io.Writer, s *client.Session, status *api.Status) error {
+func printCluster(w io.Writer, s *client.Session, status *api.Status, isMoving bool) error {
 	alive, members := 0, 0
 	for _, c := range status.Cells {
 		if c.State != api.MemberGone {
@@ -323,7 +327,9 @@ func printCluster(w io.Writer, s *client.Session, status *api.Status) error {
 	}
 
 	fmt.Fprintln(w, "\nWORKLOADS")
-	if err := printWorkloads(w, status); err != nil {
+	if isMoving && len(status.Workloads) == 0 {
+		fmt.Fprintln(w, "none until the move has sent its images")
+	} else if err := printWorkloads(w, status); err != nil {
 		return err
 	}
 

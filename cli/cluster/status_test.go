@@ -10,7 +10,7 @@ import (
 
 func TestStatusDoesNotCountDepartedCells(t *testing.T) {
 	var text strings.Builder
-	err := printCluster(&text, nil, &api.Status{Cells: []api.CellInfo{{State: "alive"}, {State: "dead"}, {State: "gone"}}})
+	err := printCluster(&text, nil, &api.Status{Cells: []api.CellInfo{{State: "alive"}, {State: "dead"}, {State: "gone"}}}, false)
 	if err != nil || !strings.Contains(text.String(), "1 of 2 alive") {
 		t.Errorf("got %v:\n%s", err, &text)
 	}

@@ -15,6 +15,8 @@ const Heartbeat = 10 * time.Second
 type Entry struct {
 	Project   string `json:"project"` // as Compose writes it
 	Directory string `json:"directory"`
+	// IsPreparing is set until the first hold. Docker still serves, but the host may have got rules and policy.
+	IsPreparing bool `json:"preparing,omitempty"`
 	// Released is set from just before the release. The next attempt clears it if it finds all workloads held.
 	Released bool `json:"released,omitempty"`
 }

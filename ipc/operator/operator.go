@@ -81,6 +81,7 @@ const (
 	CauseAbsent      Cause = "absent"      // the registry has answered that it lacks the image
 	CauseLogin       Cause = "login"       // the host has no credentials that the registry accepts
 	CauseRefused     Cause = "refused"     // by host policy or the registry, and the error has the remedy
+	CausePrivate     Cause = "private"     // like CauseRefused, for an address that is not public
 	CauseCertificate Cause = "certificate" // the host does not trust the registry's certificate
 	CausePlainHTTP   Cause = "plain-http"  // the registry has no TLS
 )

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/idle"
 	"colloid.net/internal/movejournal"
 	"colloid.net/ipc/api"
@@ -17,8 +18,8 @@ import (
 // moveUnattendedAfter is how long the journal of moves may be without a sign of a command before an alarm is raised.
 const moveUnattendedAfter = 3 * movejournal.Heartbeat
 
-// watchMoves raises an alarm while this host has released a project from Docker, and no command takes the move's last steps.
-// No spec shows that state, because those steps change only the host.
+// watchMoves raises an alarm while a move from Docker on this host is in its first or its last steps, and no command takes them.
+// No spec shows those states, because those steps change only the host.
 func (d *Daemon) watchMoves() {
 	if d.options.TrustPolicy == "" {
 		return
@@ -63,13 +64,26 @@ func moveAlarm(path string, now time.Time) api.Alarm {
 	_ = json.Unmarshal(text, &entries) // `colloid up` reports a damaged journal
 
 	// The projects that are still held have an alarm of their own.
-	maps.DeleteFunc(entries, func(_ string, entry movejournal.Entry) bool { return !entry.Released })
-	if len(entries) == 0 {
-		return api.Alarm{}
+	var released, preparing []string
+	for _, name := range slices.Sorted(maps.Keys(entries)) {
+		if entries[name].Released {
+			released = append(released, name)
+		} else if entries[name].IsPreparing {
+			preparing = append(preparing, name)
+		}
 	}
 
-	names := slices.Sorted(maps.Keys(entries))
-	return api.AlarmMoveInterrupted.Critical(
-		"the move of "+strings.Join(names, ", ")+" from Docker is unfinished, so directories on this host may have old data",
-		"Repeat the move's `colloid up` on this host, in "+entries[names[0]].Directory+".")
+	repeat := func(name string) string {
+		return "Repeat the move's `colloid up` on this host, in " + entries[name].Directory + "."
+	}
+	switch {
+	case len(released) > 0:
+		return api.AlarmMoveInterrupted.Critical(
+			"the move of "+strings.Join(released, ", ")+" from Docker is unfinished, so directories on this host may have old data", repeat(released[0]))
+	case len(preparing) > 0:
+		return api.AlarmMoveInterrupted.Warning(
+			"the move of "+strings.Join(preparing, ", ")+" from Docker is unfinished; it has stopped nothing, but may have opened ports",
+			repeat(preparing[0])+" Or run `"+cmdline.Format("colloid moved abandon %s", preparing[0])+"`.")
+	}
+	return api.Alarm{}
 }

@@ -30,6 +30,17 @@ func TestReleasedMoveWithoutACommandRaisesAnAlarm(t *testing.T) {
 	}
 }
 
+func TestPreparedMoveWithoutACommandRaisesAnAlarm(t *testing.T) {
+	path := filepath.Join(t.TempDir(), movejournal.Name)
+	if err := os.WriteFile(path, []byte(`{"shop": {"preparing": true}}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	if alarm := moveAlarm(path, time.Now().Add(2*moveUnattendedAfter)); !strings.Contains(alarm.Hint, "colloid moved abandon shop") {
+		t.Errorf("got %+v", alarm)
+	}
+}
+
 func FuzzMoveAlarm(f *testing.F) {
 	f.Add(`{"shop": {"directory": "/srv/shop", "released": true}}`)
 	f.Add(`{"shop": null}`)

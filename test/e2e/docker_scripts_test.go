@@ -106,14 +106,6 @@ func TestScriptsForDockerGiveTheSameResultAfterAMove(t *testing.T) {
 		h.expectAs("root", 2, "docker volume create spare; touch /srv/docker/volumes/spare/_data/file; "+up, "spare")
 		h.asRoot("rm /srv/docker/volumes/spare/_data/file; "+up, "shop-more created")
 	})
-
-	h.step("down -v needs no --yes once Docker's old files are gone", func() {
-		h.writeFile("cache/compose.yaml", "services: {db: {image: "+registry.Host+"/box:1, stop_signal: SIGKILL, volumes: ['data:/data']}}\nvolumes: {data: {}}")
-		h.asRoot("rm /etc/cron.d/scripts; cd ~admin/cache; docker compose up -d; docker compose exec -T db touch /data/old; colloid up --from-docker=cache --accept no-backup")
-		h.expectAs("root", 2, "cd ~admin/cache; docker compose down -v", "exist twice")
-		h.asRoot(`cd ~admin/cache; rm -r /srv/docker/volumes/cache_data/_data.before-colloid
-			docker compose down -v; docker compose up -d; docker compose exec -T db test ! -e /data/old`)
-	})
 }
 
 // progressLine matches the lines in which the CLI or Compose reports what it changes.

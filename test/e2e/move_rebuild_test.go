@@ -1,7 +1,9 @@
 package e2e
 
 import (
+	"regexp"
 	"runtime"
+	"strings"
 	"testing"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -102,5 +104,65 @@ func TestMovedServerIsRebuiltOnAnEmptyHost(t *testing.T) {
 			mv data data.old; mv export/notes-data data
 			docker volume create notes_db; mv -T export/notes-db "$(docker volume inspect -f '{{.Mountpoint}}' notes_db)"
 			docker compose up -d; docker compose exec -T app cat /data/rows /db/rows | xargs`, "old new named")
+	})
+}
+
+// The runbook "Set up a moved server again", for an operator who is not root.
+func TestMovedServerIsSetUpAgainWhereverTheKeysAre(t *testing.T) {
+	testenv.Full(t)
+	needDockerHost(t)
+	t.Parallel()
+
+	h := startDockerHost(t)
+	h.loadImage("localhost/box:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{}))
+	h.writeFile("shop/compose.yaml", strings.Replace(rowsProject, `"./data:/data"`, `"./data:/data", "./certs:/certs:ro"`, 1))
+	h.writeFile("shop/data/rows", "old\n")
+	h.writeFile("shop/certs/cert", "expired\n")
+	h.asAdmin(`colloid init localhost --yes; sudo install -d -o colloid-backup /var/backups/colloid; sudo systemctl restart colloid-backup
+		colloid cluster policy add backup 'destination /var/backups/colloid' 'password hunter2' 'every 24h' --yes`)
+	h.asAdmin("cd shop; sudo docker compose up -d; colloid up --wait --from-docker=shop")
+	h.shell("ssh root@host1 tar -C /home/admin -cf - colloid.cluster .config/colloid >keys.tar; ssh root@host1 tar -C /home/admin -cf - shop >shop.tar")
+
+	h.asRoot("cd ~admin/shop; echo renewed >certs/cert; docker compose exec -T app sh -c 'echo new >>/data/rows; sync; cat /certs/cert'", "renewed")
+	h.awaitText("su - admin -c 'colloid backups now'", "saved")
+	h.shell("ssh root@host1 tar -C /var/backups -cf - colloid >backup.tar")
+
+	newHost := func(h dockerHost) dockerHost {
+		h.check(h.Replace(h.t.Context()))
+		h = setUpDockerHost(h.hostsFixture, classicStore)
+		h.shell("ssh admin@host1 tar -xf - <shop.tar; ssh root@host1 tar -C /var/backups -xf - <backup.tar")
+		return h
+	}
+
+	const runbook = "cd ~admin/shop; colloid cp app:/certs .; colloid up --wait; colloid volumes attach --force"
+	expectRootsJobs := func(h dockerHost) {
+		h.asRoot(byCron(`cd ~admin/shop; echo newest >certs/cert && docker compose restart && docker compose up -d &&
+			docker exec shop-app-1 sh -c 'echo live >>/data/rows; cat /certs/cert' && xargs <data/rows`), "newest", "old new live")
+	}
+
+	h.each("on the host", func(h dockerHost) {
+		h = newHost(h)
+		h.shell("ssh admin@host1 tar -xf - <keys.tar")
+		h.asAdmin("colloid cluster rebuild localhost --yes", "the cluster is rebuilt")
+		h.t.Log(h.asAdmin("sudo colloid moved link; " + runbook))
+		expectRootsJobs(h)
+	})
+
+	h.each("on a laptop", func(h dockerHost) {
+		h = newHost(h)
+		h.shell("tar -xf keys.tar; colloid cluster rebuild root@host1 --packages v1 --yes", "the cluster is rebuilt")
+		key := strings.Fields(h.asRoot("colloid moved link; colloid trust operator keygen 2>/dev/null"))
+		h.shell("colloid trust add mover " + key[len(key)-1] + " --role admin")
+
+		said := h.asRoot(runbook)
+		h.t.Log(said)
+		expectRootsJobs(h)
+
+		for _, remedy := range regexp.MustCompile("where you ran init, run `(.*)`").FindAllStringSubmatch(said, -1) {
+			h.shell(remedy[1])
+		}
+		h.shell("colloid trust rm mover --yes")
+		h.asRoot("rm .config/colloid/operator.key")
+		expectRootsJobs(h)
 	})
 }

@@ -74,13 +74,13 @@ func TestOperatorWorksOnTheServer(t *testing.T) {
 	says(server, `dpkg --purge colloid >said; grep -m1 'export.*shop-data-0' said | sh; debugfs -R 'cat shop-data/index.html' shop-data-0.img`, "current")
 }
 
-// The operator has only the copy that init advised, which knows neither the second host nor this machine's packages.
+// The operator has only the copy that init advised, which knows neither the second host, the witness's token nor this machine's packages.
 func TestTheServerIsReplacedFromAnOldCopyOfItsFiles(t *testing.T) {
 	testenv.Full(t)
 	needHosts(t)
 	t.Parallel()
-	f := startHosts(t, 2)
-	server, second := f.host(1), f.host(2)
+	f := startHosts(t, 3)
+	server, second, witness := f.host(1), f.host(2), f.host(3)
 	f.shell(`tar -chf - v1 -C "$(dirname "$(command -v colloid)")" colloid | ssh root@host1 tar -xf -`)
 	f.on(server, "./colloid init localhost --packages v1")
 	f.shell(`ssh root@host1 tar -cf - .config/colloid colloid.cluster | tar -xf -`)
@@ -88,6 +88,8 @@ func TestTheServerIsReplacedFromAnOldCopyOfItsFiles(t *testing.T) {
 	public := f.on(server, "ssh-keygen -qt ed25519 -N '' -f .ssh/id_ed25519; echo StrictHostKeyChecking no >.ssh/config; cat .ssh/id_ed25519.pub")
 	f.on(second, "echo '"+public+"' >>.ssh/authorized_keys")
 	f.on(server, "colloid cells add root@"+second.Address.String())
+	f.check(witness.InstallWitness(t.Context(), "v1"))
+	f.on(server, "echo "+f.on(witness, "cat /var/lib/colloid-witness/token")+" | colloid cluster witness set https://"+witness.Address.String())
 	f.check(server.Replace(t.Context()))
 
 	f.shell("! colloid status 2>said; cat said", "colloid context set default USER@HOST", "colloid cluster pull")
@@ -95,6 +97,7 @@ func TestTheServerIsReplacedFromAnOldCopyOfItsFiles(t *testing.T) {
 	f.shell("! colloid cells replace host9 2>said; cat said", "root@"+server.Address.String())
 	f.shell("! colloid cells replace host1 --yes 2>said; cat said", "no packages to install")
 	f.shell("colloid cells replace host1 --packages v1 --yes", server.Address.String()+" is a member")
+	f.shell("colloid cluster witness test", "works")
 }
 
 func TestARemovedCronKeyRunsNoCommand(t *testing.T) {

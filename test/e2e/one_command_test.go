@@ -64,7 +64,8 @@ func TestOrdinaryServerMovesWithOneCommand(t *testing.T) {
 	t.Parallel()
 
 	h := startDockerHostWith(t, ordinaryStore)
-	registry, allow := h.startRegistry()
+	registry, _ := h.startRegistry()
+	h.asRoot("rm /etc/ssl/certs/registry.pem") // only Docker has the registry's authority
 	box := debimage.Image(t, v1.Config{})
 	registry.Push(t, "team/shop:1", box)
 	registry.Wrap(passwords("anna", "secret"))
@@ -80,11 +81,9 @@ func TestOrdinaryServerMovesWithOneCommand(t *testing.T) {
 		h.writeFile("/srv/"+name+"/compose.yaml", fmt.Sprintf(ordinarySite, site[0], site[1]))
 		h.asRoot(fmt.Sprintf("cd /srv/%s; docker compose up -d; docker exec %[1]s-web-1 sh -c 'echo %[1]s >/www/name'", name))
 	}
-	h.asRoot("cd /srv/proxy; docker compose up -d; touch nginx.conf")
+	h.asRoot("cd /srv/proxy; docker compose up -d; touch nginx.conf; docker exec wiki-web-1 touch /note")
 
-	// The test's registry has a private address and its own authority, unlike a hosted one.
 	h.initCluster()
-	h.asAdmin(allow + " --yes")
 	visit := func(path string) string {
 		return h.shell("curl -fsS --retry 20 --retry-all-errors --retry-delay 1 -m 5 http://" + h.Address.String() + path)
 	}
@@ -98,7 +97,8 @@ func TestOrdinaryServerMovesWithOneCommand(t *testing.T) {
 	})
 
 	h.step("the move", func() {
-		said := h.shell("yes | head -20 | ssh -tt admin@host1 'cd /srv/shop; colloid up'", "/root/nightly:4 runs docker export", "shop has moved from Docker")
+		said := h.shell("yes | head -20 | ssh -tt admin@host1 'cd /srv/shop; colloid up'", "/root/nightly:4 runs docker export", "wiki-web-1: /note",
+			"shop has moved from Docker")
 		t.Log(said)
 
 		_, plan, _ := strings.Cut(said, "Docker has the projects")
@@ -107,6 +107,9 @@ func TestOrdinaryServerMovesWithOneCommand(t *testing.T) {
 		t.Logf("the move has asked %d questions, and its plan has %d lines", questions, lines)
 		if questions > 8 || lines > 30 {
 			t.Error("that is more than 8 questions, or 30 lines")
+		}
+		if strings.Contains(plan, "NOT moved, but saved in an image: proxy") {
+			t.Error("the plan takes nginx's empty directories for files")
 		}
 		if strings.Contains(said, "hunter2") || strings.Contains(said, "nightly:3") || strings.Contains(said, "--accept stop") {
 			t.Error("the move has shown an argument, has named a call that works, or has offered to stop a project")
@@ -122,15 +125,5 @@ func TestOrdinaryServerMovesWithOneCommand(t *testing.T) {
 		h.asRoot("curl -fsS 127.0.0.1/.well-known/acme-challenge/a", "token")
 		h.asRoot("cd /srv/shop; docker compose pull; docker compose up -d; cd ../proxy; docker compose up -d", "proxy-nginx unchanged")
 		h.asAdmin("! colloid status | grep -e stale -e no-updates")
-	})
-
-	h.step("first deploys take turns", func() {
-		h.asRoot(`cp -r ~admin/.config ~admin/colloid.cluster /root; cd /root; colloid context set default --file /root/colloid.cluster
-			for name in one two three four; do
-				mkdir /srv/$name; echo 'services: {web: {image: "` + registry.Host + `/team/shop:1", command: sleep 9999}}' >/srv/$name/compose.yaml
-				(cd /srv/$name; colloid up -d >log 2>&1 && touch ok) &
-			done; wait
-			cat /srv/*/log; ls /srv/one/ok /srv/two/ok /srv/three/ok /srv/four/ok
-			colloid cluster diff; colloid status | (! grep 'moved update')`)
 	})
 }

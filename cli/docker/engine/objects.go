@@ -3,6 +3,8 @@ package engine
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
+	"net/url"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -160,6 +162,21 @@ type Info struct {
 	DockerRootDir   string
 	SecurityOptions []string
 	DriverStatus    [][2]string
+	RegistryConfig  struct {
+		IndexConfigs          map[string]struct{ Secure bool }
+		InsecureRegistryCIDRs []netip.Prefix
+	}
+}
+
+// IsInsecure reports whether Docker may use plain HTTP for a registry. It resolves no name but localhost.
+func (i Info) IsInsecure(registry string) bool {
+	if index, isListed := i.RegistryConfig.IndexConfigs[registry]; isListed {
+		return !index.Secure
+	}
+
+	host := (&url.URL{Host: registry}).Hostname()
+	address, _ := netip.ParseAddr(host) // no prefix contains an invalid address
+	return host == "localhost" || slices.ContainsFunc(i.RegistryConfig.InsecureRegistryCIDRs, func(p netip.Prefix) bool { return p.Contains(address) })
 }
 
 // HasContainerdStore reports whether Docker keeps its images in containerd, which is the default since Docker 29.

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"os/exec"
+	"slices"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/trust"
 )
 
 // IsLinked reports whether docker on this machine runs Colloid, and reaches the cell of this command.
@@ -43,10 +45,20 @@ func EnsureListed(ctx context.Context, s *client.Session, project *compose.Proje
 		return nil
 	}
 
+	// Root's jobs use root's own key while it has one. This is how an operator whose keys are elsewhere sets up a host.
+	if key, missing := keyOf(ctx, a, "root"); missing == nil && registers != nil && isAdmin(registers.Operators(), key) {
+		a.Talk("warning: root's jobs depend on root's own key, because %v", err)
+		return nil
+	}
+
 	// The cause's exit status may say that nothing has changed.
 	const remedy = "\n  Run the commands above, if there are any. Otherwise remove the cause, and run `colloid moved update` here as an admin." +
 		"\n  Then repeat your command."
 	return &exit.Error{Code: exit.Failed, Lines: []string{err.Error(), ErrKeyless.Error() + remedy}, Cause: ErrKeyless}
+}
+
+func isAdmin(roster []trust.Operator, key trust.Key) bool {
+	return slices.ContainsFunc(roster, func(o trust.Operator) bool { return o.Key == key && o.Role == trust.RoleAdmin })
 }
 
 // CheckListable returns an error unless a project is on this host's list, or may be added to it. It changes nothing.

@@ -106,7 +106,7 @@ func Find(ctx context.Context, s *client.Session, r Request) (*Set, error) {
 	// Only the system's cell can answer for the system's docker.
 	r.LinkDocker = r.LinkDocker || (isSystem && !r.DeclinesLink)
 
-	set := &Set{app: s.App, logins: map[string]*registryLogin{}}
+	set := &Set{app: s.App, registries: map[string]*registryAccess{}}
 	set.journals, err = readJournal(s.App)
 	if err != nil {
 		return nil, err
@@ -341,6 +341,8 @@ func (set *Set) check(ctx context.Context, s *client.Session, state projectState
 	if err != nil {
 		return exit.Wrap("ask Docker for its settings", err)
 	}
+
+	set.info = info
 	if err := set.gather(ctx, s); err != nil {
 		return err
 	}

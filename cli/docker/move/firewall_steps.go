@@ -32,7 +32,12 @@ func (set *Set) openingStep(rules *firewall.Rules, ports []publicPort) *accept.S
 	}
 
 	take := func(ctx context.Context) error {
-		set.opened = openings
+		first := set.first().journal
+		set.opened, first.Opened = openings, union(first.Opened, openings)
+		if err := set.save(); err != nil {
+			return err
+		}
+
 		return set.changeFirewall(ctx, script(openings, firewall.Opening.Open), func(rules *firewall.Rules) bool {
 			return !slices.ContainsFunc(ports, func(port publicPort) bool { return !isOpen(rules, port) })
 		})

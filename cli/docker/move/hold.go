@@ -7,9 +7,41 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/firewall"
 	"colloid.net/cli/plan"
 	"colloid.net/internal/workload"
 )
+
+// announce writes the journal before the first change to this host, so that an interruption leaves a trace of that change.
+func (set *Set) announce() error {
+	for _, m := range set.members {
+		if m.journal == nil {
+			m.journal = &journal{ID: set.attempt.ID, Origin: m.origin(), IsPreparing: true}
+			m.journal.Project, m.journal.Directory = m.Project.Spelling, m.Project.Model().WorkingDir
+		}
+	}
+	return set.save()
+}
+
+// withdraw undoes announce and closes the ports that have been opened, after a failure before the hold.
+func (set *Set) withdraw(ctx context.Context) {
+	// The rules of an attempt that has held the set stay until its move ends.
+	first := set.first().journal
+	first.Opened = slices.DeleteFunc(slices.Clone(first.Opened), func(o firewall.Opening) bool { return slices.Contains(set.opened, o) })
+
+	opened := set.opened
+	var ended []*journal
+	for _, m := range set.members {
+		if m.journal.IsPreparing {
+			opened, ended, m.stage = union(opened, m.journal.Opened), append(ended, m.journal), stageUnmoved
+		}
+	}
+
+	closePorts(ctx, set.app, opened)
+	if err := set.journals.forget(ended...); err != nil {
+		set.app.Talk("warning: %v", err)
+	}
+}
 
 // begin writes the journal and the hold.
 func (set *Set) begin(s *client.Session, change *deploy.Change) error {
@@ -18,6 +50,7 @@ func (set *Set) begin(s *client.Session, change *deploy.Change) error {
 		return err
 	}
 
+	next := map[*Move]*journal{}
 	for _, m := range set.members {
 		own, err := state.of(m.Project.Name)
 		if err != nil {
@@ -26,9 +59,12 @@ func (set *Set) begin(s *client.Session, change *deploy.Change) error {
 		if err := set.refusal(refusalsOf(own.obstacles(m.Project.Spelling, m.Workloads)...)); err != nil {
 			return err
 		}
-		m.journal = m.nextJournal(own)
+		next[m] = m.nextJournal(own)
 	}
 
+	for m, j := range next {
+		m.journal = j
+	}
 	if err := set.save(); err != nil {
 		return err
 	}
@@ -51,13 +87,20 @@ func (m *Move) nextJournal(state projectState) *journal {
 		j.Opened = earlier.Opened
 	}
 	if m == m.set.first() {
-		j.Opened = slices.Concat(j.Opened, m.set.opened)
+		j.Opened = union(j.Opened, m.set.opened)
 	}
 
 	for _, group := range groupsOf(m.proposal.change.Steps) {
 		j.Groups = with(j.Groups, group)
 	}
 	return j
+}
+
+func union[T comparable](list, more []T) []T {
+	for _, element := range more {
+		list = with(list, element)
+	}
+	return list
 }
 
 func groupsOf(steps []*plan.Step) (groups []string) {

@@ -218,8 +218,8 @@ func (m *Move) refuseWithoutUpdates(ctx context.Context, d plan.Desired, digest 
 	}
 
 	refusal := accept.Because(fmt.Errorf("Colloid cannot pull %s, so %s would get no updates: %v%s", d.Spec.Image, m.Project.ServiceOf(d.Name()), cause, remedy))
-	if operator.CauseOf(cause) == operator.CauseLogin && !m.acceptsNoUpdates(d) {
-		refusal.Step = m.set.loginStep(ctx, d.Spec.Image, d.Spec.Image+"@"+digest)
+	if !m.acceptsNoUpdates(d) {
+		refusal.Step = m.set.registryStep(ctx, d.Spec.Image, d.Spec.Image+"@"+digest, operator.CauseOf(cause))
 	}
 	m.survey.refusals = with(m.survey.refusals, refusal.Until(accept.NoUpdates, d.Spec.Image))
 }

@@ -52,7 +52,7 @@ func (m *Move) sendImages(ctx context.Context, workloads []plan.Desired) error {
 // sendImage pins a workload to Docker's image, and pushes that image unless it is in sent.
 func (m *Move) sendImage(ctx context.Context, d plan.Desired, sent map[images.Export]*client.PushedImage) error {
 	image := m.images[d.Key]
-	image.lacksUpdates = image.lacksUpdates && m.acceptsNoUpdates(d) // otherwise the hosts have got a login
+	image.lacksUpdates = image.lacksUpdates && m.acceptsNoUpdates(d) // otherwise the hosts have got Docker's access
 
 	export := images.Export{LocalName: image.Digest, Name: d.Spec.Image, IsPinned: image.pinned != [32]byte{}, AsksRegistry: m.mayAskRegistry(d)}
 	if sent[export] == nil {

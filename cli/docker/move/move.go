@@ -39,8 +39,11 @@ func (set *Set) Run(ctx context.Context, s *client.Session, flags deploy.Flags) 
 	}
 
 	surviveSession()
+	if err := set.announce(); err != nil {
+		return set.withUnfinished(err)
+	}
 	if err := set.prepare(ctx, s, goal, &p); err != nil {
-		closePorts(ctx, set.app, set.opened)
+		set.withdraw(ctx)
 		return set.withUnfinished(err)
 	}
 	if err := set.takeOver(ctx, s, p, d); err != nil {
@@ -165,7 +168,7 @@ func (set *Set) takeOver(ctx context.Context, s *client.Session, p setProposal, 
 
 	steps := p.change.Steps
 	if err := set.begin(s, p.change); err != nil {
-		closePorts(ctx, set.app, set.opened)
+		set.withdraw(ctx)
 		return set.withUnfinished(err)
 	}
 	if err := set.copyData(ctx, s, steps, d); err != nil {

@@ -202,51 +202,6 @@ func (m *Move) describeImages(p proposal) (lines []string) {
 	return lines
 }
 
-func (m *Move) describeOutsideFiles(ctx context.Context) (lines []string, err error) {
-	const shownMax = 3
-	for _, c := range m.survey.own {
-		diff, err := m.docker.Run(ctx, "diff", c.ID)
-		if err != nil {
-			return nil, err
-		}
-
-		switch files := changedFiles(c, string(diff)); {
-		case len(files) > shownMax:
-			lines = append(lines, fmt.Sprintf("%s: %s, and %d more", c.Name, strings.Join(files[:shownMax], ", "), len(files)-shownMax))
-		case len(files) > 0:
-			lines = append(lines, c.Name+": "+strings.Join(files, ", "))
-		}
-	}
-	return lines, nil
-}
-
-// scratchDirectories have nothing that outlasts a container's purpose.
-var scratchDirectories = []string{"/dev", "/run", "/tmp", "/var/run", "/var/tmp", "/sbin/docker-init", "/usr/sbin/docker-init"}
-
-// changedFiles returns the added and changed paths in the output of `docker diff`, without their parents and the mount points.
-func changedFiles(c engine.Container, diff string) (files []string) {
-	var changed []string
-	isParent := map[string]bool{}
-	for line := range strings.Lines(diff) {
-		kind, name, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " ")
-		isParent[name[:max(strings.LastIndexByte(name, '/'), 0)]] = true
-		if kind == "A" || kind == "C" {
-			changed = append(changed, name)
-		}
-	}
-
-	for _, name := range changed {
-		isScratch := slices.ContainsFunc(scratchDirectories, func(top string) bool { return workload.IsWithin(name, top) })
-		isMountPoint := slices.ContainsFunc(c.Mounts, func(m engine.Mount) bool { return workload.IsWithin(name, m.Destination) })
-		if !isParent[name] && !isScratch && !isMountPoint {
-			files = append(files, name)
-		}
-	}
-
-	slices.Sort(files)
-	return files
-}
-
 // stoppedNames returns the containers that do not run, although their services will.
 func (set *Set) stoppedNames() (names []string) {
 	for _, m := range set.members {

@@ -24,8 +24,9 @@ type Set struct {
 	neighbours []neighbour // those that stop with the set
 	stage      stage       // of the first member
 
-	logins map[string]*registryLogin // by registry
-	opened []firewall.Opening        // the rules that this command has added
+	info       engine.Info
+	registries map[string]*registryAccess // by name
+	opened     []firewall.Opening         // the rules that this command has added
 
 	journals   *hostJournal
 	attempt    plan.Move

@@ -94,13 +94,14 @@ func (set *Set) summarizeLosses(p setProposal, directories []live.Candidate, out
 		lines = with(lines, loss)
 	}
 
-	var keepers []string
-	for _, m := range set.members {
-		if len(outside[m]) > 0 {
-			keepers = append(keepers, m.Project.Spelling)
-		}
+	const containersMax = 3
+	keepers := set.lines(func(m *Move, _ proposal) []string { return outside[m] })
+	if more := len(keepers) - containersMax; more > 1 {
+		keepers = append(keepers[:containersMax], fmt.Sprintf("the files of %d more containers", more))
 	}
-	lines = append(lines, listing("files outside volumes are NOT moved, but saved in images, in: ", keepers)...)
+	for _, files := range keepers {
+		lines = append(lines, "outside volumes, so NOT moved, but saved in an image: "+files)
+	}
 
 	for _, f := range p.change.Findings {
 		if f.Level == plan.LevelAsk || f.IsOverridden {

@@ -69,6 +69,28 @@ func TestOnlyATerminalsYesChangesTheFirewall(t *testing.T) {
 	d.expectUFW("open")
 }
 
+// The cluster knows nothing of a move until its images have arrived, but the firewall has changed by then.
+func TestStatusShowsAMoveFromItsFirstChange(t *testing.T) {
+	d := shopBehindUFW(t, "")
+	journal := filepath.Join(d.variables["COLLOID_DIR"], "move.json")
+	d.write("sudo", strings.Replace(fakeUFW, "echo open", "cp "+journal+" journal; echo open", 1))
+	d.write("events", "shop-db-run-1")
+	d.answering("yyy", "up").ExpectError(t, exit.Failed, "Docker has it as before")
+	d.run("moved", "abandon", "shop").ExpectError(t, exit.OK)
+	d.expectUFW("exempt open close")
+
+	// This is what a command leaves that is killed once it has opened the port.
+	if err := os.Rename(filepath.Join(d.directory, "journal"), journal); err != nil {
+		t.Fatal(err)
+	}
+	if r := d.run("status"); !strings.Contains(r.Output, "PENDING: moving shop from Docker") || strings.Contains(r.Output, "colloid up -d") {
+		t.Errorf("the status is\n%s", r.Output)
+	}
+
+	d.run("moved", "abandon", "shop").ExpectError(t, exit.OK)
+	d.expectUFW("close")
+}
+
 func TestNoPortIsOpenedAgainstOtherRules(t *testing.T) {
 	const exempt = "-A ufw-user-input -i colloid+ -j ACCEPT\n"
 	for name, c := range map[string]struct{ rules, port, want string }{

@@ -27,6 +27,8 @@ func causeOf(err error) operator.Cause {
 		return operator.CauseAbsent
 	case answer.status == http.StatusUnauthorized || answer.status == http.StatusForbidden:
 		return operator.CauseLogin
+	case errors.As(err, new(privateAddress)):
+		return operator.CausePrivate
 	case errors.As(err, new(refusal)):
 		return operator.CauseRefused
 	case errors.As(err, new(*tls.CertificateVerificationError)):

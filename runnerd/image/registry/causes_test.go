@@ -48,7 +48,7 @@ func TestFailuresHaveTheirCause(t *testing.T) {
 		{trusted, "busy", operator.CauseUnknown, "rate limiting"},
 		{trusted, "unknown", operator.CauseAbsent, "check the name and the digest"},
 		{trusted, "moved", operator.CauseAbsent, "`colloid up -d --pull always` deploys what the tag 1 has now, " + present},
-		{Host{Name: address}, "moved", operator.CauseRefused, "private true"},
+		{Host{Name: address}, "moved", operator.CausePrivate, "private true"},
 		{Host{Name: address, Private: true}, "moved", operator.CauseCertificate, "certificate"},
 		{Host{Name: plain.Listener.Addr().String(), Private: true}, "moved", operator.CausePlainHTTP, "HTTP"},
 	} {

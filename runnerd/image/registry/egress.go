@@ -39,6 +39,11 @@ func (r refusal) Unwrap() error { return r.error }
 
 func refuse(format string, arguments ...any) error { return refusal{fmt.Errorf(format, arguments...)} }
 
+// privateAddress wraps the refusal of an address that is not public.
+type privateAddress struct{ error }
+
+func (p privateAddress) Unwrap() error { return p.error }
+
 const redirectsMax = 5
 
 func newEgressFilter(job *Job, who string) (*egressFilter, error) {
@@ -212,8 +217,8 @@ func (g *egressFilter) dial(ctx context.Context, network, address string) (net.C
 			return err
 		}
 		if !public(pair.Addr()) && !rule.Private {
-			return g.note(refuse("%s has the address %s, which is not public: allow it with "+
-				"`%s`", host, pair.Addr(), allowCommand(hostName(address), "private")))
+			return g.note(privateAddress{refuse("%s has the address %s, which is not public: allow it with "+
+				"`%s`", host, pair.Addr(), allowCommand(hostName(address), "private"))})
 		}
 
 		return nil

@@ -1,4 +1,4 @@
-# After the backup script of the Kolab groupware.
+# After github.com/offsoc/kolab, bin/backup.sh.
 docker-compose stop
 for volume in $(docker volume ls -f name=shop | awk 'NR > 1 { print $2 }'); do
 	docker run --rm -v "$volume:/volume" -v "$out:/backup" "$box" tar -cf "/backup/$volume.tar" -C /volume .

@@ -1,4 +1,4 @@
-# After the updater of github.com/ComposableFi/composable.
+# After github.com/ComposableFi/composable, docker/dockerimage-autoupdate.sh.
 for round in first second; do
 	ids=$(docker ps | grep web:release | awk '{ print $1 }')
 	docker pull -q "$web" >/dev/null

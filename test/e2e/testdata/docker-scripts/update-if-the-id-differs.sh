@@ -1,4 +1,4 @@
-# After github.com/darwinkel/shepardtts.
+# After github.com/Darwinkel/ShepardTTS, update.sh.
 for round in first second; do
 	docker compose pull web
 	if [ "sha256:$(docker compose images -q web)" != "$(docker inspect --format='{{.Id}}' "$web")" ]; then
