@@ -47,6 +47,8 @@ var dockerRules = strings.ReplaceAll(`
 ## Which commands go to Colloid
 
 * Only the host's list, which ''colloid moved'' prints, decides. Neither Colloid's current context nor ''docker system prune'' changes that.
+* A service or a replica that you add to a listed project has Compose's name for it, or the ''container_name'' in this host's Compose
+  file. If Docker or the list has that name, it gets the prefix ''colloid-''. Docker cannot mount a volume that you add.
 * ''docker compose'' goes by the project's name, so ''docker compose -p preview up'' runs under Docker. If the Compose file cannot be read,
   the directory decides.
 * A command with several containers sends each to its own side.
