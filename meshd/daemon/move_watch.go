@@ -73,17 +73,15 @@ func moveAlarm(path string, now time.Time) api.Alarm {
 		}
 	}
 
-	repeat := func(name string) string {
-		return "Repeat the move's `colloid up` on this host, in " + entries[name].Directory + "."
-	}
 	switch {
 	case len(released) > 0:
 		return api.AlarmMoveInterrupted.Critical(
-			"the move of "+strings.Join(released, ", ")+" from Docker is unfinished, so directories on this host may have old data", repeat(released[0]))
+			"the move of "+strings.Join(released, ", ")+" from Docker is unfinished, so directories on this host may have old data",
+			"Repeat the move's `colloid up` on this host, in "+entries[released[0]].Directory+".")
 	case len(preparing) > 0:
 		return api.AlarmMoveInterrupted.Warning(
 			"the move of "+strings.Join(preparing, ", ")+" from Docker is unfinished; it has stopped nothing, but may have opened ports",
-			repeat(preparing[0])+" Or run `"+cmdline.Format("colloid moved abandon %s", preparing[0])+"`.")
+			"On this host, repeat `colloid up` in "+entries[preparing[0]].Directory+", or run `"+cmdline.Format("colloid moved abandon %s", preparing[0])+"`.")
 	}
 	return api.Alarm{}
 }

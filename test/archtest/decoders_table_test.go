@@ -14,7 +14,7 @@ var unfuzzed = map[string]string{
 	"meshd/workloads/releases Controller.loadNote": "passes its input to encoding/json",
 	"cli/cluster readUsage":                        "passes the frames to attach.ParseUsage, which is fuzzed",
 	"cli/docker/move Move.checkReach":              "only tests whether a file of the kernel is empty",
-	"cli/docker/move Set.findLogin":                "passes its input to engine.LastingLogin, which is fuzzed",
+	"cli/docker/move registryAccess.findLogin":     "passes its input to engine.LastingLogin, which is fuzzed",
 	"cli/docker/move Move.configuredBinding":       "passes root's own file to encoding/json",
 	"addons/console server.signedEntries":          "passes its input to encoding/json",
 	"addons/console server.askEdge":                "passes its input to encoding/json",

@@ -35,7 +35,7 @@ var setMutants = []mutant{
 	{
 		name:  "set-has-no-alarm-after-its-release",
 		file:  "meshd/daemon/move_watch.go",
-		edits: []edit{{"return !entry.Released", "return entry.Directory != \"\""}},
+		edits: []edit{{"if entries[name].Released {", "if false {"}},
 		suite: suite{"meshd/daemon", "TestReleasedMoveWithoutACommandRaisesAnAlarm"},
 	},
 }

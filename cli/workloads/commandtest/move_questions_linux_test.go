@@ -76,18 +76,18 @@ func TestStatusShowsAMoveFromItsFirstChange(t *testing.T) {
 	d.write("sudo", strings.Replace(fakeUFW, "echo open", "cp "+journal+" journal; echo open", 1))
 	d.write("events", "shop-db-run-1")
 	d.answering("yyy", "up").ExpectError(t, exit.Failed, "Docker has it as before")
-	d.run("moved", "abandon", "shop").ExpectError(t, exit.OK)
+	d.RunWith("", d.variables, "moved", "abandon", "shop").ExpectError(t, exit.OK)
 	d.expectUFW("exempt open close")
 
 	// This is what a command leaves that is killed once it has opened the port.
 	if err := os.Rename(filepath.Join(d.directory, "journal"), journal); err != nil {
 		t.Fatal(err)
 	}
-	if r := d.run("status"); !strings.Contains(r.Output, "PENDING: moving shop from Docker") || strings.Contains(r.Output, "colloid up -d") {
+	if r := d.RunWith("", d.variables, "status"); !strings.Contains(r.Output, "PENDING: moving shop from Docker") || strings.Contains(r.Output, "colloid up -d") {
 		t.Errorf("the status is\n%s", r.Output)
 	}
 
-	d.run("moved", "abandon", "shop").ExpectError(t, exit.OK)
+	d.RunWith("", d.variables, "moved", "abandon", "shop").ExpectError(t, exit.OK)
 	d.expectUFW("close")
 }
 
