@@ -53,9 +53,9 @@ func TestNoMoveOrFirstDeployLeavesOldDataUnasked(t *testing.T) {
 	})
 
 	h.each("a webroot with other files", func(h dockerHost) {
-		in := h.boxProject("acme", "volumes: ['./www:/www:ro']")
+		in := h.boxProject("acme", "volumes: ['./www:/www:ro'], ports: ['8081:80']")
 		h.asRoot(in + "mkdir www; touch www/.gitkeep; docker compose up -d; " + moveCommand)
-		h.asRoot(in+"echo token >www/challenge; colloid exec -T web cat /www/challenge; findmnt /srv/acme/www", "token")
+		h.asRoot(in+"echo token >www/challenge; curl -fsSm 20 127.0.0.1:8081/challenge", "token")
 	})
 
 	h.each("a deploy from another machine", func(h dockerHost) {
@@ -79,7 +79,7 @@ func TestNoMoveOrFirstDeployLeavesOldDataUnasked(t *testing.T) {
 
 	h.each("a directory on an overlay", func(h dockerHost) {
 		in := h.boxProject("layered", "volumes: ['./data:/www']")
-		h.asRoot(in + `mkdir -p data /srv/layers/upper /srv/layers/work
+		h.asRoot(in + `mkdir data /srv/layers; mount -t tmpfs layers /srv/layers; mkdir /srv/layers/upper /srv/layers/work
 			mount -t overlay -o lowerdir=/srv/layered,upperdir=/srv/layers/upper,workdir=/srv/layers/work overlay /srv/layered`)
 		h.asRoot(in+"colloid up -d --attach=false; ! colloid volumes attach", "Move the project to a local file system")
 	})
@@ -105,10 +105,9 @@ func TestFirstDeploysTakeTurns(t *testing.T) {
 
 	h.each("with a new host", func(h dockerHost) {
 		in := h.boxProject("five", "")
-		h.asRoot(`colloid cluster pull --yes || true
-			colloid cells add --yes --packages /opt/v1 root@` + h.host(2).Address.String() + ` >added 2>&1 & adding=$!
-			until grep -qi install added || ! kill -0 $adding; do sleep 0.1; done
-			` + in + `colloid up -d; wait $adding || { cat ~/added; false; }` + isInStep + "; docker compose restart")
+		h.asRoot(`colloid cells add --yes --packages /opt/v1 root@`+h.host(2).Address.String()+` >added 2>&1 & adding=$!
+			while flock -n .config/colloid true && kill -0 $adding; do sleep 0.1; done
+			`+in+`colloid up -d; wait $adding || { cat ~/added; false; }`+isInStep+"; docker compose restart", "waiting for another command")
 	})
 }
 

@@ -161,7 +161,7 @@ func TestMovedServerIsSetUpAgainWhereverTheKeysAre(t *testing.T) {
 		for _, remedy := range regexp.MustCompile("where you ran init, run `(.*)`").FindAllStringSubmatch(said, -1) {
 			h.shell(remedy[1])
 		}
-		h.shell("colloid trust rm mover --yes")
+		h.shell("colloid trust rm mover")
 		h.asRoot("rm .config/colloid/operator.key")
 		expectRootsJobs(h)
 	})

@@ -27,8 +27,8 @@ type additions struct {
 	specs func() map[string]*workload.Spec
 	// dockers returns Docker's containers. There are none if Docker does not answer.
 	dockers func() []dockersContainer
-	// file returns a project's Compose file, or nil.
-	file func(*movedlist.Project) *compose.Project
+	// file returns the Compose file in which a project should have a workload, or nil.
+	file func(*movedlist.Project, string) *compose.Project
 
 	commandLine string
 }
@@ -144,7 +144,7 @@ func (a *additions) firstContainer(project *movedlist.Project, name string, spec
 		spellings = append(spellings, spec.Aliases[0].Name)
 	}
 
-	file := a.file(project)
+	file := a.file(project, name)
 	if file != nil {
 		spellings = append(spellings, file.AllServices()...)
 	}

@@ -15,7 +15,7 @@ func addedTo(specs map[string]*workload.Spec) *additions {
 	return &additions{
 		specs:   func() map[string]*workload.Spec { return specs },
 		dockers: func() []dockersContainer { return []dockersContainer{{"0123456789abcdef", "album-old-web-1"}} },
-		file:    func(*movedlist.Project) *compose.Project { return nil },
+		file:    func(*movedlist.Project, string) *compose.Project { return nil },
 	}
 }
 

@@ -107,8 +107,9 @@ func (c container) exitCode() int {
 // file returns the project's Compose file, if that has the container's service.
 func (c container) file() (*compose.Project, error) {
 	project := c.project
-	if _, isRead := c.files[project.Name]; !isRead {
-		c.files[project.Name] = c.runner.composeFile(project)
+	name := workloadOf(project, c.listed)
+	if file := c.files[project.Name]; file == nil || !hasWorkload(file, name) {
+		c.files[project.Name] = c.runner.composeFile(project, name)
 	}
 
 	file := c.files[project.Name]
@@ -119,8 +120,13 @@ func (c container) file() (*compose.Project, error) {
 	return file, nil
 }
 
-// composeFile returns the Compose file of a listed project, or nil if it cannot be read.
-func (r *runner) composeFile(project *movedlist.Project) *compose.Project {
+func hasWorkload(file *compose.Project, name string) bool {
+	return slices.ContainsFunc(file.AllServices(), func(service string) bool { return file.WorkloadName(service) == name })
+}
+
+// composeFile returns the Compose file of a listed project, or nil if it cannot be read. If the files of the move lack the service of
+// a workload, that service may have been added in a new file, such as compose.override.yaml.
+func (r *runner) composeFile(project *movedlist.Project, workloadName string) *compose.Project {
 	// The caller's variables may select the files of another project.
 	environment := r.Environment
 	environment.Variable = func(name string) string {
@@ -131,8 +137,13 @@ func (r *runner) composeFile(project *movedlist.Project) *compose.Project {
 	}
 
 	flags := client.ProjectFlags{Name: project.Name, Directory: project.Directory, Profiles: []string{"*"}}
-	if !slices.ContainsFunc(project.Files, func(file string) bool { _, err := os.Stat(file); return err != nil }) {
-		flags.Files = project.Files
+	isMissing := func(file string) bool { _, err := os.Stat(file); return err != nil }
+	if len(project.Files) > 0 && !slices.ContainsFunc(project.Files, isMissing) {
+		recorded := flags
+		recorded.Files = project.Files
+		if file := load(environment, recorded, identity{}); file == nil || hasWorkload(file, workloadName) {
+			return file
+		}
 	}
 	return load(environment, flags, identity{})
 }
