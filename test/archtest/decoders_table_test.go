@@ -100,10 +100,11 @@ var unfuzzed = map[string]string{
 	"internal/debugsock Call":  "passes its input to encoding/json",
 	"internal/debugsock serve": "passes root's input to encoding/json",
 
-	"cli/client App.NextImage": "passes its input to encoding/json",
-	"cli/images Load":          "copies bytes unparsed",
-	"cli/client PropertiesOf":  "reads what the same process has encoded",
-	"cli/deploy ReadHistory":   "passes its input to encoding/json",
+	"cli/client App.NextImage":   "passes its input to encoding/json",
+	"cli/images Load":            "copies bytes unparsed",
+	"cli/client PropertiesOf":    "reads what the same process has encoded",
+	"cli/deploy ReadHistory":     "passes its input to encoding/json",
+	"cli/deploy ReadEnvironment": "passes its input to workload.DecodeEnvironment, which is fuzzed",
 
 	"cli/compose noFiles.Load": "refuses every path",
 
