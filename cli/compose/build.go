@@ -27,15 +27,6 @@ type Build struct {
 	Arguments []string
 }
 
-// HideCredentials makes a build use a copy of its context if that has git credentials. It returns the temporary directory,
-// which the caller removes after the build, or "".
-func (p *Project) HideCredentials(b *Build) (copied string, err error) {
-	context := &b.Arguments[len(b.Arguments)-1]
-	copied, err = p.files.CopyWithoutCredentials(*context)
-	*context = cmp.Or(copied, *context)
-	return copied, err
-}
-
 // imageOf returns the name of a service's image. Names under localhost are never looked up in a registry.
 func (p *Project) imageOf(s types.ServiceConfig) string {
 	return cmp.Or(s.Image, "localhost/"+strings.Trim(p.WorkloadName(s.Name), "-"))
@@ -173,7 +164,7 @@ func (p *Project) admitBuild(s types.ServiceConfig) error {
 	}
 
 	sources := []string{b.Context, dockerfileOf(b)}
-	for _, name := range []string{".dockerignore", ".containerignore"} {
+	for _, name := range ignoreFiles {
 		sources = append(sources, filepath.Join(b.Context, name), dockerfileOf(b)+name)
 	}
 

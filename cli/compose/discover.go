@@ -12,9 +12,10 @@ import (
 // of the project directory and its override file. It does not search parent directories, and returns nil if there is none.
 func DefaultFiles(o Options) ([]string, error) {
 	p := &Project{files: o.Sources}
+	p.noteNamed(o)
 	steps := []cli.ProjectOptionsFn{
 		cli.WithWorkingDirectory(o.Directory), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...),
-		p.admitNamed(o), p.withDotEnv, cli.WithConfigFileEnv,
+		p.withDotEnv, cli.WithConfigFileEnv,
 	}
 	if HasDefaultFile(o.Directory) {
 		steps = append(steps, cli.WithDefaultConfigPath)

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/cli"
@@ -93,9 +91,19 @@ func (e *expansion) install(o *loader.Options) {
 }
 
 // readVariables reads files such as .env. A reference finds a variable in known first, and then in the earlier lines.
-func (p *Project) readVariables(known types.Mapping, format string, paths ...string) (types.Mapping, error) {
-	e := &p.expansion
+func (p *Project) readVariables(known types.Mapping, paths ...string) (types.Mapping, error) {
 	variables := types.Mapping{}
+	for _, path := range paths {
+		if err := p.addVariables(variables, known, path, dotenv.DotEnv); err != nil {
+			return nil, err
+		}
+	}
+	return variables, nil
+}
+
+// addVariables is like readVariables for one further file.
+func (p *Project) addVariables(variables, known types.Mapping, path, format string) error {
+	e := &p.expansion
 	lookup := e.lookUp(func(name string) (string, bool) {
 		if value, isSet := known[name]; isSet {
 			return value, true
@@ -103,71 +111,31 @@ func (p *Project) readVariables(known types.Mapping, format string, paths ...str
 		return variables.Resolve(name)
 	})
 
-	for _, path := range paths {
-		text, err := p.readBounded(path, variablesSizeMax)
-		if err != nil {
-			return nil, err
-		}
-		if bytes.IndexByte(text, 0) >= 0 {
-			return nil, fmt.Errorf("%s is not UTF-8 text\n  Save it as UTF-8. Windows PowerShell writes UTF-16.", path)
-		}
-
-		if e.admit(string(text)) {
-			err = dotenv.ParseWithFormat(bytes.NewReader(text), path, variables, lookup, format)
-		}
-		if e.err != nil {
-			return nil, fmt.Errorf("%s: %w", path, e.err)
-		}
-		if err != nil {
-			return nil, withoutValues(path, err)
-		}
+	text, err := p.readOnce(path, variablesSizeMax)
+	if err != nil {
+		return err
+	}
+	if bytes.IndexByte(text, 0) >= 0 {
+		return fmt.Errorf("%s is not UTF-8 text\n  Save it as UTF-8. Windows PowerShell writes UTF-16.", path)
 	}
 
-	return variables, nil
-}
-
-// withDotEnv is cli.WithDotEnv within the limits.
-func (p *Project) withDotEnv(o *cli.ProjectOptions) error {
-	variables, err := p.readVariables(o.Environment, dotenv.DotEnv, o.EnvFiles...)
-	o.Environment.Merge(variables)
-	return err
-}
-
-// checkVariables applies the limits to a container's env_file and label_file, which compose-go then reads again.
-func (p *Project) checkVariables(project types.Mapping, c types.ContainerSpec) error {
-	if len(c.EnvFiles)+len(c.LabelFiles) == 0 {
-		return nil
+	if e.admit(string(text)) {
+		err = dotenv.ParseWithFormat(bytes.NewReader(text), path, variables, lookup, format)
 	}
-
-	files := slices.Clone(c.EnvFiles)
-	for _, path := range c.LabelFiles {
-		files = append(files, types.EnvFile{Path: path})
+	if e.err != nil {
+		return fmt.Errorf("%s: %w", path, e.err)
 	}
-
-	known := project.Clone().Merge(c.Environment.ToMapping())
-	for _, file := range files {
-		if !isRegular(file.Path) { // compose-go reports a missing file, and a pipe can be read only once
-			continue
-		}
-
-		variables, err := p.readVariables(known, file.Format, file.Path)
-		if err != nil {
-			return err
-		}
-		known = project.Clone().Merge(variables).Merge(known)
+	if err != nil {
+		return withoutValues(path, err)
 	}
 	return nil
 }
 
-// readBounded reads a file that has been admitted.
-func (p *Project) readBounded(path string, limit int) ([]byte, error) {
-	file, err := p.files.OpenNamed(path)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-
-	return readAtMost(file, path, limit)
+// withDotEnv is cli.WithDotEnv within the limits.
+func (p *Project) withDotEnv(o *cli.ProjectOptions) error {
+	variables, err := p.readVariables(o.Environment, o.EnvFiles...)
+	o.Environment.Merge(variables)
+	return err
 }
 
 func readAtMost(r io.Reader, name string, limit int) ([]byte, error) {
@@ -176,9 +144,4 @@ func readAtMost(r io.Reader, name string, limit int) ([]byte, error) {
 		return nil, fmt.Errorf("%s is larger than %d MiB\n  Move large values into files that the services mount.", name, limit>>20)
 	}
 	return text, err
-}
-
-func isRegular(path string) bool {
-	info, err := os.Stat(path)
-	return err == nil && info.Mode().IsRegular()
 }

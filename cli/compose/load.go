@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -24,7 +25,7 @@ func (p *Project) openFiles(o Options) (*types.Project, error) {
 	}
 
 	options, err := cli.NewProjectOptions(o.Files, cli.WithWorkingDirectory(o.Directory), cli.WithEnv(o.Variables), environment,
-		cli.WithEnvFiles(o.EnvFiles...), p.admitNamed(o), p.withDotEnv, cli.WithName(o.Name))
+		cli.WithEnvFiles(o.EnvFiles...), p.withDotEnv, cli.WithName(o.Name))
 	if err != nil {
 		return nil, err
 	}
@@ -35,19 +36,32 @@ func (p *Project) openFiles(o Options) (*types.Project, error) {
 	}
 
 	var loading *loader.Options
+	name, isExplicit := nameOf(o, details)
 	configure := func(l *loader.Options) {
 		loading = l
-		l.SetProjectName(nameOf(o, details))
+		l.SetProjectName(name, isExplicit)
 		l.SkipValidation = o.MaySkipSchema
+		l.SkipResolveEnvironment, l.SkipResolveLabels = true, true // see resolveFiles
 		l.Profiles = profilesOf(o, details.Environment)
 		l.ConvertWindowsPaths = utils.StringToBool(details.Environment["COMPOSE_CONVERT_WINDOWS_PATHS"])
 	}
 
+	var document map[string]any
 	r := &references{project: p, details: details}
-	document, err := loader.LoadModelWithContext(context.Background(), details,
-		configure, p.recordVariables, p.recordAbsolute, p.expansion.install, r.install)
+	load := func() (err error) {
+		document, err = loader.LoadModelWithContext(context.Background(), details,
+			configure, p.recordVariables, p.recordAbsolute, p.expansion.install, r.install)
+		return cmp.Or(r.err, p.expansion.err, err)
+	}
+
+	err = load()
+	if errors.Is(err, errHasReferences) {
+		r.err = nil
+		err = r.confine(load)
+	}
+
 	p.inputs = slices.Concat(options.ConfigPaths, options.EnvFiles, r.followed)
-	if err := cmp.Or(r.err, p.expansion.err, err); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	if o.MaySkipSchema && hasDoubtfulName(document, details.ConfigFiles) {
@@ -56,7 +70,7 @@ func (p *Project) openFiles(o Options) (*types.Project, error) {
 	return bind(document, loading, details)
 }
 
-// readFiles reads the admitted Compose files of a project. input is the content of the file named "-".
+// readFiles reads the Compose files of a project. input is the content of the file named "-".
 func (p *Project) readFiles(options *cli.ProjectOptions, input []byte) (details types.ConfigDetails, err error) {
 	details.Environment = options.Environment
 	details.WorkingDir, err = options.GetWorkingDir()
@@ -81,15 +95,13 @@ func (p *Project) readFiles(options *cli.ProjectOptions, input []byte) (details 
 	return details, nil
 }
 
-// readFile is like readText for a file that has been admitted.
+// readFile is like readText for a path, which it admits.
 func (p *Project) readFile(name string) ([]byte, error) {
-	file, err := p.files.OpenNamed(name)
+	text, err := p.readOnce(name, composeSizeMax)
 	if err != nil {
 		return nil, err
 	}
-	defer file.Close()
-
-	return p.readText(file, name)
+	return p.readText(bytes.NewReader(text), name)
 }
 
 // nameOf returns the arguments of loader.Options.SetProjectName. A file's name key outranks only the directory's name.

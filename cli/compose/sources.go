@@ -7,108 +7,49 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 
-	"github.com/compose-spec/compose-go/v2/cli"
 	"github.com/compose-spec/compose-go/v2/consts"
-	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/paths"
 	"github.com/compose-spec/compose-go/v2/types"
 	"go.yaml.in/yaml/v4"
 
-	"colloid.net/cli/filetree"
+	"colloid.net/internal/safepath"
 )
 
-// compose-go opens files by itself, and has no hook for that. This file finds each of them beforehand, and has it admitted.
+// compose-go opens the files of include and extends by name, and has no hook for that. So a first load stops at the first such key, when
+// compose-go has yet to follow any and has completed the variables with the project's name. This file then finds, admits and reads all
+// those files. For root, the second load runs in a snapshot of them, where no other account can exchange one.
 
-// admitAll returns the first refusal of a path.
-func admitAll(files *filetree.Project, key string, paths ...string) error {
-	for _, path := range paths {
-		if err := files.Admit(path); err != nil {
-			return fmt.Errorf("%s: %w", key, err)
-		}
-	}
-	return nil
-}
+// errHasReferences ends the first load.
+var errHasReferences = errors.New("the project refers to other Compose files")
 
-// admitNamed returns the step that admits the Compose files and the files of variables.
-func (p *Project) admitNamed(o Options) cli.ProjectOptionsFn {
-	return func(options *cli.ProjectOptions) error {
-		for _, path := range slices.Concat(options.ConfigPaths, options.EnvFiles) {
-			isNamed := slices.Contains(o.EnvFiles, path) || (!o.Discovered && slices.Contains(o.Files, path))
-			admit := p.files.Admit
-			if isNamed {
-				admit = p.files.AdmitNamed
-			}
-
-			if path == "-" {
-				continue
-			}
-			if err := admit(path); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-}
-
-// resolveFiles reads env_file and label_file of the enabled services.
-func (p *Project) resolveFiles(model *types.Project) (*types.Project, error) {
-	for _, name := range sorted(model.Services) {
-		containers := []types.ContainerSpec{model.Services[name].ContainerSpec}
-		for _, hook := range model.Services[name].PreStart {
-			containers = append(containers, hook.ContainerSpec)
-		}
-
-		for _, c := range containers {
-			for _, file := range c.EnvFiles {
-				if err := admitAll(p.files, "service "+name+": env_file", file.Path); err != nil {
-					return nil, err
-				}
-			}
-			if err := admitAll(p.files, "service "+name+": label_file", c.LabelFiles...); err != nil {
-				return nil, err
-			}
-			if err := p.checkVariables(model.Environment, c); err != nil {
-				return nil, err
-			}
-		}
-	}
-
-	model, err := model.WithServicesEnvironmentResolved(false)
-	if err != nil {
-		return nil, err
-	}
-	return model.WithServicesLabelsResolved(false)
-}
-
-// references admits the files that include and extends name, at any depth. It does so at the first such key, when
-// compose-go has yet to follow any and has completed the variables with the project's name. After a refusal, it is a
-// loader.ResourceLoader that claims every path and fails.
+// references finds the files that include and extends name, at any depth. Once it has an error, it is a loader.ResourceLoader that
+// claims every path and fails.
 type references struct {
 	project *Project
 	details types.ConfigDetails
 
-	isChecked bool
-	followed  []string // the files that were found
-	err       error
+	isChecked   bool
+	followed    []string // the files that were found
+	directories []string // the values of project_directory that exist
+	err         error
 }
 
 // scope holds the inputs on which the paths in a Compose file depend.
 type scope struct {
-	directory string // for the paths of Compose files
-	// working is for the other paths of an include. In an included file, compose-go has it relative to the including one.
-	working   string
+	directory string // to which they are relative
 	variables types.Mapping
 	isBase    bool     // the file is extended, so its includes do not count
 	parents   []string // the files that have led here
 }
 
 func (r *references) install(o *loader.Options) {
-	o.SkipResolveEnvironment, o.SkipResolveLabels = true, true // see resolveFiles
 	o.ResourceLoaders = append(o.ResourceLoaders, r)
 	o.Listeners = append(o.Listeners, func(string, map[string]any) {
 		if !r.isChecked {
@@ -127,20 +68,39 @@ func (r *references) Load(context.Context, string) (string, error) { return "", 
 // Dir implements loader.ResourceLoader.
 func (r *references) Dir(string) string { return "" }
 
+// check returns errHasReferences if it has found a file that compose-go would open.
 func (r *references) check() error {
-	directory := r.details.WorkingDir
 	for _, file := range r.details.ConfigFiles {
-		if err := r.follow(file.Filename, scope{directory: directory, working: directory, variables: r.details.Environment}); err != nil {
+		if err := r.follow(file.Filename, scope{directory: r.details.WorkingDir, variables: r.details.Environment}); err != nil {
 			return err
 		}
+	}
+
+	if len(r.followed) > len(r.details.ConfigFiles) {
+		return errHasReferences
 	}
 	return nil
 }
 
-// follow admits the files that an admitted one refers to.
+// confine calls load, which can then open only the files that have been read.
+func (r *references) confine(load func() error) error {
+	snapshot := safepath.Snapshot{}
+	maps.Copy(snapshot, r.project.texts)
+	for _, directory := range r.directories {
+		snapshot[directory+"/"] = nil
+	}
+
+	err := snapshot.Enter(load)
+	if errors.Is(err, safepath.ErrNoView) {
+		return load()
+	}
+	return err
+}
+
+// follow reads a file, and those that it refers to.
 func (r *references) follow(file string, s scope) error {
 	// A file may extend its own services. compose-go reports any other cycle.
-	identity := fmt.Sprint(file, s.directory, s.working, len(s.variables), s.isBase)
+	identity := fmt.Sprint(file, s.directory, len(s.variables), s.isBase)
 	if slices.Contains(s.parents, identity) {
 		return nil
 	}
@@ -178,7 +138,7 @@ func (r *references) follow(file string, s scope) error {
 	return nil
 }
 
-// read returns the text of a file that has been admitted. compose-go reports a missing file, if it needs it.
+// read returns the text of a Compose file. compose-go reports a missing file, if it needs it.
 func (r *references) read(name string) ([]byte, error) {
 	for _, file := range r.details.ConfigFiles {
 		if file.Filename == name {
@@ -186,10 +146,11 @@ func (r *references) read(name string) ([]byte, error) {
 		}
 	}
 
-	if !isFile(name) {
-		return nil, nil
+	text, err := r.project.readFile(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, r.project.files.Admit(name) // it refuses a path that only the kernel can follow, as in /proc
 	}
-	return r.project.readFile(name)
+	return text, err
 }
 
 // splitDocuments returns the YAML documents of a file.
@@ -246,10 +207,6 @@ func (r *references) followExtends(model map[string]any, s scope) error {
 
 	slices.Sort(bases)
 	for _, base := range slices.Compact(bases) {
-		if err := admitAll(r.project.files, "extends", base); err != nil {
-			return err
-		}
-
 		inner := s
 		inner.directory, inner.isBase = filepath.Dir(base), true
 		if err := r.follow(base, inner); err != nil {
@@ -291,27 +248,25 @@ func (r *references) followInclude(include types.IncludeConfig, s scope) error {
 		return errors.New("include: an entry has no path")
 	}
 
-	inner := scope{directory: filepath.Dir(files[0]), working: s.relative(files[0]), parents: s.parents}
-	if directory := include.ProjectDirectory; filepath.IsAbs(directory) {
-		inner.directory, inner.working = directory, directory
-	} else if directory != "" {
-		inner.directory, inner.working = filepath.Join(s.working, directory), s.relative(directory)
+	inner := scope{directory: filepath.Dir(files[0]), parents: s.parents}
+	if include.ProjectDirectory != "" {
+		inner.directory = beside(s.directory, include.ProjectDirectory)
+	}
+	if info, err := os.Stat(inner.directory); err == nil && info.IsDir() {
+		r.directories = append(r.directories, inner.directory)
 	}
 
 	var envFiles []string
 	for _, path := range include.EnvFile {
-		envFiles = append(envFiles, filepath.Clean(beside(s.working, path)))
+		envFiles = append(envFiles, filepath.Clean(beside(s.directory, path)))
 	}
 	if path := filepath.Join(inner.directory, ".env"); len(envFiles) == 0 && isFile(path) {
 		envFiles = []string{path}
 	}
 
-	if err := admitAll(r.project.files, "include", slices.Concat(files, envFiles)...); err != nil {
-		return err
-	}
-	variables, err := r.project.readVariables(s.variables, dotenv.DotEnv, envFiles...)
+	variables, err := r.project.readVariables(s.variables, envFiles...)
 	if err != nil {
-		return err
+		return fmt.Errorf("include: %w", err)
 	}
 
 	r.followed = append(r.followed, envFiles...)
@@ -322,19 +277,6 @@ func (r *references) followInclude(include types.IncludeConfig, s scope) error {
 		}
 	}
 	return nil
-}
-
-// relative returns the directory of a path, or the path if it is one, as seen from the scope's.
-func (s scope) relative(path string) string {
-	directory := beside(s.directory, path)
-	if info, err := os.Stat(directory); err != nil || !info.IsDir() {
-		directory = beside(s.directory, filepath.Dir(path))
-	}
-
-	if relative, err := filepath.Rel(s.directory, directory); err == nil {
-		return relative
-	}
-	return directory
 }
 
 // entryOf returns an entry of a YAML mapping, or nil.

@@ -7,6 +7,7 @@ import (
 	"path"
 	"strings"
 
+	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
@@ -41,8 +42,10 @@ func adviseOnLimit(source string) string {
 	return "To make it a volume, add `" + compose.ReplicateLine(source) + "` at the top level of the Compose file, and run `colloid up -d`."
 }
 
-// note replaces this host's alarms about the workload.
-func (w *sender) note(problems []api.EditProblem) error {
-	payload, _ := json.Marshal(api.EditNote{Key: w.Key, Problems: problems}) // it has only strings
-	return w.session.Explain(w.Key, w.session.Call(api.CodeNoteEdits, payload, nil))
+func (w *sender) note(problems []api.EditProblem) error { return note(w.session, w.Key, problems) }
+
+// note replaces this host's alarms about a workload.
+func note(s *client.Session, key string, problems []api.EditProblem) error {
+	payload, _ := json.Marshal(api.EditNote{Key: key, Problems: problems}) // it has only strings
+	return s.Explain(key, s.Call(api.CodeNoteEdits, payload, nil))
 }

@@ -25,8 +25,12 @@ const (
 // Tick is one run of the timer, which must be root's.
 func Tick(ctx context.Context, a *client.App, now time.Time) error {
 	h := hostOf(a)
-	names, err := h.names()
-	if len(names) == 0 {
+	names, err := h.names(suffixRecord)
+	if err != nil {
+		return err
+	}
+	restored, err := h.names(suffixReminder)
+	if len(names)+len(restored) == 0 {
 		return err
 	}
 
@@ -36,6 +40,9 @@ func Tick(ctx context.Context, a *client.App, now time.Time) error {
 			if err := h.visit(ctx, s, name, func(w *sender) error { return w.tick(now) }); err != nil {
 				failures = append(failures, exit.Wrap(name, err))
 			}
+		}
+		for _, name := range restored {
+			failures = append(failures, exit.Wrap(name, h.remind(s, name, now)))
 		}
 		return errors.Join(failures...)
 	})

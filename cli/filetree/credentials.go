@@ -37,9 +37,9 @@ func isInGit(path string) bool {
 
 // findGitCredentials returns the configuration files of the repositories below root that hold a credential, by path, with
 // their text without it.
-func findGitCredentials(root string) (map[string][]byte, error) {
+func findGitCredentials(root *safepath.Handle) (map[string][]byte, error) {
 	cleaned := map[string][]byte{}
-	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(root.Path, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return nil // the builder runs as the same user, and so cannot list that directory either
 		}
@@ -49,7 +49,7 @@ func findGitCredentials(root string) (map[string][]byte, error) {
 			return nil
 		}
 
-		text, err := safepath.ReadRegular(path, settingsSizeMax)
+		text, err := readWithin(root, path)
 		clean := userInURL.ReplaceAll(secretSetting.ReplaceAll(text, nil), []byte("$1"))
 		if !bytes.Equal(clean, text) {
 			cleaned[path] = clean
@@ -59,16 +59,24 @@ func findGitCredentials(root string) (map[string][]byte, error) {
 	return cleaned, err
 }
 
-// CopyWithoutCredentials returns a temporary copy of a build context, in which no git configuration has a credential. The
-// caller removes it. If the context has no credential, or is no directory of this machine, the result is "".
-func (p *Project) CopyWithoutCredentials(context string) (copied string, err error) {
-	root, _, err := safepath.Follow(context)
+// readWithin reads a file that a walk has found in a directory, unless a link has since taken the place of a part of its path.
+func readWithin(directory *safepath.Handle, path string) ([]byte, error) {
+	h, links, err := safepath.Follow(path)
 	if err != nil {
-		return "", nil // the builder fetches it, or reports that it is missing
+		return nil, err
 	}
-	defer root.Close()
+	defer h.Close()
 
-	cleaned, err := findGitCredentials(root.Path)
+	if len(links) > 0 || !h.IsWithin(directory.Info) {
+		return nil, fmt.Errorf("read %s: %w", path, safepath.ErrReplaced)
+	}
+	return h.ReadAll(settingsSizeMax)
+}
+
+// CopyWithoutCredentials returns a temporary copy of a build context, in which no git configuration has a credential. The
+// caller removes it. If the context has no credential, the result is "".
+func (p *Project) CopyWithoutCredentials(root *safepath.Handle) (copied string, err error) {
+	cleaned, err := findGitCredentials(root)
 	if err != nil || len(cleaned) == 0 {
 		return "", err
 	}
@@ -90,7 +98,7 @@ func (p *Project) CopyWithoutCredentials(context string) (copied string, err err
 	}
 	if err != nil {
 		_ = os.RemoveAll(copied)
-		return "", fmt.Errorf("copy %s without the credentials in its .git: %w; or remove them from its git configuration", context, err)
+		return "", fmt.Errorf("copy %s without the credentials in its .git: %w; or remove them from its git configuration", root.Path, err)
 	}
 	return copied, nil
 }

@@ -74,7 +74,7 @@ func (p *Project) OpenData(directory string) (*Data, error) {
 	d.omitted, _ = os.Stat(ownRepository) // the project need not be a checkout
 
 	// A repository among the data is data too, and is copied unchanged. CI may have checked it out with its token, though.
-	configurations, err := findGitCredentials(d.Root)
+	configurations, err := findGitCredentials(h)
 	if err != nil {
 		return nil, err
 	}

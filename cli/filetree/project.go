@@ -166,6 +166,20 @@ func (p *Project) Admit(path string) error {
 	return p.admit(path, h)
 }
 
+// Find is like Admit for a path that must exist, and returns the file that it has admitted.
+func (p *Project) Find(path string) (*safepath.Handle, error) {
+	h, _, err := safepath.Follow(path)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := p.admit(path, h); err != nil {
+		h.Close()
+		return nil, err
+	}
+	return h, nil
+}
+
 // Open admits a file or a directory to send. It also returns the links on the way.
 func (p *Project) Open(path string) (*safepath.Handle, []safepath.Link, error) {
 	h, links, err := safepath.Follow(path)
@@ -239,62 +253,6 @@ func (p *Project) Admitted() (paths []string) {
 
 	slices.Sort(paths)
 	return paths
-}
-
-// AdmitNamed is like Admit for a file that the operator has named. A file outside the project, or a pipe from the shell, needs
-// no consent. A file inside the project does if a link leads out.
-func (p *Project) AdmitNamed(path string) error {
-	if isFromShell(path) || !p.isReachedThroughProject(path) {
-		return nil
-	}
-	return p.Admit(path)
-}
-
-func isFromShell(path string) bool {
-	return path == "/dev/stdin" || slices.Contains([]string{"/dev/fd", "/proc/self/fd"}, filepath.Dir(path))
-}
-
-// isReachedThroughProject reports whether a file, or a link on the way to it, lies in the project. The project need not be
-// a checkout, because an archive can have links too.
-func (p *Project) isReachedThroughProject(path string) bool {
-	return slices.ContainsFunc(ancestors(path), func(step string) bool {
-		info, err := os.Lstat(step)
-		isLink := err == nil && info.Mode().Type() == fs.ModeSymlink
-		return (isLink || step == path) && Contains(p.Root, filepath.Dir(step))
-	})
-}
-
-// OpenNamed opens a file that AdmitNamed accepts.
-func (p *Project) OpenNamed(path string) (*os.File, error) {
-	if isFromShell(path) {
-		return os.Open(path)
-	}
-
-	h, links, err := safepath.Follow(path)
-	if err != nil {
-		return nil, err
-	}
-	defer h.Close()
-
-	// The names may lead elsewhere by now, so the way that Follow has taken counts too. Root had no links when it was chosen.
-	touchesProject := func(path string) bool {
-		return p.Root != "" && (workload.IsWithin(path, p.Root) || workload.IsWithin(p.Root, path))
-	}
-	hasProjectLink := slices.ContainsFunc(links, func(link safepath.Link) bool { return touchesProject(link.Path) })
-	if !touchesProject(h.Path) && !hasProjectLink && !p.isReachedThroughProject(path) {
-		return h.Reopen()
-	}
-
-	if err := p.admit(path, h); err != nil {
-		return nil, err
-	}
-
-	// A password manager may serve the operator's .env through a pipe. Another account's pipe could hold up the command for good.
-	isOwnPipe := h.Info.Mode().Type() == fs.ModeNamedPipe && h.Owner() == uint32(os.Geteuid())
-	if isOwnPipe || h.Path == os.DevNull {
-		return h.Reopen()
-	}
-	return h.Open()
 }
 
 // OpenProgram finds a binary of this host, of which the caller uses only the digest. That needs no consent.

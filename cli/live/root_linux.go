@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -185,34 +184,10 @@ func (e entry) openStub() (*os.File, error) {
 // Linux refuses to rename or remove a directory only if it is a mount point in the caller's own namespace. The rest of the host
 // therefore keeps its guard until the very call that replaces the stub, and never sees that empty directory.
 func beneath(path string, work func(entry) error) error {
-	result := make(chan error)
-	var run func()
-	run = func() {
-		// A goroutine that ends while it is locked takes its thread and that namespace along. The main thread cannot end.
-		runtime.LockOSThread()
-		if unix.Gettid() != unix.Getpid() {
-			result <- workBeneath(path, work)
-			return
-		}
-
-		defer runtime.UnlockOSThread()
-		isElsewhere := make(chan struct{})
-		go func() {
-			runtime.LockOSThread()
-			close(isElsewhere)
-			run()
-		}()
-		<-isElsewhere
-	}
-
-	go run()
-	return <-result
+	return safepath.InOwnMounts(func() error { return workBeneath(path, work) })
 }
 
 func workBeneath(path string, work func(entry) error) error {
-	if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS); err != nil {
-		return fmt.Errorf("create a mount namespace: %w", err)
-	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("isolate the mount namespace: %w", err)
 	}

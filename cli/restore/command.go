@@ -19,6 +19,7 @@ import (
 	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/edits"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/images"
 	"colloid.net/cli/output"
@@ -242,6 +243,12 @@ func (r *restoreRun) run() error {
 		r.results.try(p.Project, func() error {
 			return r.session.Persist(r.ctx, r.options.Timeout, func() error { return r.loadImages(p) })
 		})
+	}
+	for _, restore := range w.restores {
+		if err := edits.Remind(r.ctx, r.session, restore.change.Steps); err != nil {
+			r.app.Talk("warning: note the mounted files of %s: %v\n"+
+				"  If this host has those files, run `colloid up -d` as root in the project's directory.", restore.plan.Project, err)
+		}
 	}
 	r.begin(w.restores...)
 

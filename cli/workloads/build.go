@@ -3,7 +3,6 @@ package workloads
 import (
 	"cmp"
 	"context"
-	"os"
 	"slices"
 	"strings"
 
@@ -99,8 +98,7 @@ func (f *buildFlags) buildImages(ctx context.Context, a *client.App, project *co
 
 	for _, build := range builds {
 		a.Talk("%s: building with %s", build.Image, b)
-		build.Arguments = slices.Insert(build.Arguments, slices.Index(build.Arguments, "--"), f.arguments...)
-		if err := runBuild(ctx, a, b, project, build); err != nil {
+		if err := f.runBuild(ctx, a, b, project, build); err != nil {
 			return &exit.Error{Code: exit.Failed, Lines: []string{build.Image + ": " + err.Error()}, Outcome: "nothing was written", Cause: ctx.Err()}
 		}
 	}
@@ -123,19 +121,29 @@ func (f *buildFlags) buildImages(ctx context.Context, a *client.App, project *co
 	return nil
 }
 
-func runBuild(ctx context.Context, a *client.App, b builder.Builder, project *compose.Project, build compose.Build) error {
-	copied, err := project.HideCredentials(&build)
+func (f *buildFlags) runBuild(ctx context.Context, a *client.App, b builder.Builder, project *compose.Project, build compose.Build) error {
+	inputs, err := project.OpenBuild(build)
 	if err != nil {
 		return err
 	}
 
-	if copied != "" {
+	// A copy of the context may be large, so an interrupt must wait for its removal.
+	defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
+	defer inputs.Close()
+
+	if inputs.HidesCredentials() {
 		a.Talk("%s: the build does not get the credentials in .git; use `secrets` for those that it needs", build.Image)
-		// The copy may be large, so an interrupt must wait for its removal.
-		defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
-		defer os.RemoveAll(copied)
 	}
-	if err := b.Build(ctx, build.Arguments, a.Errors); err != nil {
+
+	run := func(arguments []string) error {
+		return b.Build(ctx, slices.Insert(arguments, slices.Index(arguments, "--"), f.arguments...), a.Errors)
+	}
+	if b.IsSnap() {
+		err = run(inputs.Arguments())
+	} else {
+		err = inputs.Show(b.StaysInContext(), run)
+	}
+	if err != nil {
 		return err
 	}
 

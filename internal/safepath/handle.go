@@ -48,6 +48,12 @@ func (h *Handle) IsWithin(directory fs.FileInfo) bool {
 	return isSame(h.Info) || slices.ContainsFunc(h.above, isSame)
 }
 
+// IsPublic reports whether a result of Follow can be read by every account.
+func (h *Handle) IsPublic() bool {
+	isClosed := func(directory fs.FileInfo) bool { return directory.Mode()&0o001 == 0 }
+	return h.Info.Mode()&0o004 != 0 && !slices.ContainsFunc(h.above, isClosed)
+}
+
 // Open opens a regular file or a directory for reading.
 func (h *Handle) Open() (*os.File, error) {
 	if !h.Info.IsDir() && !h.Info.Mode().IsRegular() {

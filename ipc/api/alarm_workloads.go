@@ -11,7 +11,8 @@ var (
 		"Fix the cause that the alarm names, or restart the service with `colloid restart`.")
 
 	AlarmEditUnsent = defineAlarm("edit-unsent",
-		"A file or directory has changed on a host, but that host cannot send the change to the service that has a copy of it.",
+		"A file or directory has changed on a host, but that host cannot send the change to the service that has a copy of it. "+
+			"Or the host has restored a service, and does not know the sources of its copies.",
 		"Fix the cause that the alarm names. The host keeps trying.")
 
 	AlarmHostPathMissing = defineAlarm("host-path-missing",

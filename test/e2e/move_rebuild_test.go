@@ -84,6 +84,7 @@ func TestMovedServerIsRebuiltOnAnEmptyHost(t *testing.T) {
 	})
 
 	h.step("the old copies replace no edit", func() {
+		h.awaitText("colloid status || true", "front-web has been restored")
 		h.asRoot("colloid moved link")
 		h.expectAs("root", 2, "cd ~admin/front; colloid up -d", "/certs/cert", "colloid cp", "--accept discard-edits")
 		h.asRoot(visit, "renewed")
@@ -92,6 +93,7 @@ func TestMovedServerIsRebuiltOnAnEmptyHost(t *testing.T) {
 	h.step("the runbook brings back the docker command, the edits and the live directories", func() {
 		in("front", "colloid cp web:/certs .; colloid up --wait; docker exec front cat /certs/cert", "renewed")
 		in("front", "echo newest >certs/cert; docker exec front cat /certs/cert", "newest")
+		h.awaitOn(h.Host, "! colloid status | grep 'has been restored'")
 		in("wiki", "colloid up --wait; colloid volumes attach --force; docker compose exec -T app sh -c 'echo live >>/data/rows'")
 		in("wiki", "xargs <data/rows", "old new live")
 	})

@@ -50,6 +50,48 @@ var copyMutants = []mutant{
 		edits: []edit{{"if !st.Origin.isFile() ||", "if true ||"}},
 		suite: suite{"cli/workloads/commandtest", "TestUpElsewhereKeepsAnEditOrIsRefused"},
 	},
+	{
+		name:  "copy-of-a-rebuilt-host-is-silent",
+		file:  "cli/edits/restored.go",
+		edits: []edit{{"len(environment.Files) > 0", "len(environment.Files) < 0"}},
+		suite: suite{"cli/workloads/commandtest", "TestRebuiltHostNamesTheCommandThatResumesEdits"},
+	},
+	{
+		name:  "copy-of-a-script-waits-in-silence",
+		file:  "runnerd/edit_programs.go",
+		edits: []edit{{"f.programs[file.Path] = running", "_ = running"}},
+		suite: suite{"runnerd", "TestEditedScriptIsReportedUntilTheNextStart"},
+	},
+	{
+		name:  "input-of-an-include-is-opened-again",
+		file:  "cli/compose/sources.go",
+		edits: []edit{{"snapshot.Enter(load)", "load()"}},
+		suite: suite{"cli/compose", "TestExchangedFilesMisleadNoLoad"},
+	},
+	{
+		name:  "input-of-a-build-is-opened-again",
+		file:  "cli/compose/build_inputs.go",
+		edits: []edit{{"return build(arguments)", "return build(in.arguments)"}},
+		suite: suite{"cli/compose", "TestExchangedFilesMisleadNoBuilder"},
+	},
+	{
+		name:  "input-of-a-build-follows-links",
+		file:  "cli/compose/build_inputs.go",
+		edits: []edit{{"FollowsLinks: followsLinks", "FollowsLinks: true"}},
+		suite: suite{"cli/compose", "TestExchangedFilesMisleadNoBuilder"},
+	},
+	{
+		name:  "input-follows-a-strangers-link",
+		file:  "cli/filetree/inputs.go",
+		edits: []edit{{"!isTrusted && !h.IsPublic()", "!isTrusted && h == nil"}},
+		suite: suite{"cli/filetree", "TestNamedFileLendsNoRightsToAnotherAccount"},
+	},
+	{
+		name:  "input-of-a-crontab-has-no-limit",
+		file:  "cli/docker/units/shell.go",
+		edits: []edit{{"return *s.work <= workMax", "return true"}},
+		suite: suite{"cli/docker/units", "TestOneCrontabCostsBoundedWork"},
+	},
 }
 
 func init() { mutants = append(mutants, copyMutants...) }

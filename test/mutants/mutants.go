@@ -566,7 +566,7 @@ var mutants = []mutant{
 	{
 		name:  "trust-dotenv-is-read-unchecked",
 		file:  "cli/compose/discover.go",
-		edits: []edit{{"p.admitNamed(o), p.withDotEnv,", "cli.WithDotEnv, p.admitNamed(o),"}},
+		edits: []edit{{"p.withDotEnv,", "cli.WithDotEnv,"}},
 		suite: suite{"cli/workloads/commandtest", "TestProjectCannotChooseOtherFilesThroughItsVariables"},
 	},
 	{

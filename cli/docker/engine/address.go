@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/safepath"
 )
 
 // DefaultAddress is the address of Docker's default context.
@@ -47,9 +49,12 @@ func (f Flags) Address(getenv func(string) string) string {
 	return cmp.Or(meta.Endpoints["docker"].Host, "context "+context)
 }
 
+// SettingsSizeMax limits a file with Docker's settings, in bytes. Under sudo, $HOME may be another account's.
+const SettingsSizeMax = 16 << 20
+
 // readJSON leaves document unchanged if the file is missing or invalid. Docker then uses its defaults too, or does not start.
 func readJSON(path string, document any) {
-	if text, err := os.ReadFile(path); err == nil {
+	if text, err := safepath.ReadRegular(path, SettingsSizeMax); err == nil {
 		_ = json.Unmarshal(text, document)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/cli/instances"
 	"colloid.net/internal/livedir"
 )
@@ -180,7 +181,7 @@ func (r *router) exec(arguments []string) []step {
 // readVariables returns an --env for each line of some files of `docker exec --env-file`. Such a file has no quotes or escapes.
 func (r *router) readVariables(files []string) (flags []string, err error) {
 	for _, file := range files {
-		text, err := (&client.App{Environment: r.environment}).ReadInput(file)
+		text, err := (&client.App{Environment: r.environment}).ReadProjectInput(new(filetree.Project), file)
 		if err != nil {
 			return nil, err
 		}

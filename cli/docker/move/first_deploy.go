@@ -2,9 +2,7 @@ package move
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"strings"
@@ -16,6 +14,7 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/docker/movedlist"
 	"colloid.net/cli/plan"
+	"colloid.net/internal/safepath"
 )
 
 // Only a command on Docker's own host can move a project. Any other first deploy would start beside Docker's data, or in a network
@@ -88,14 +87,14 @@ func (q dockerQuery) answer(docker engine.Inventory, moved movedlist.List) docke
 
 // isEmpty reports false for a directory that cannot be read.
 func isEmpty(path string) bool {
-	directory, err := os.Open(path)
+	directory, _, err := safepath.Follow(path)
 	if err != nil {
 		return false
 	}
 	defer directory.Close()
 
-	_, err = directory.Readdirnames(1)
-	return errors.Is(err, io.EOF)
+	names, err := directory.Names(1)
+	return err == nil && len(names) == 0
 }
 
 func isDirectory(path string) bool {

@@ -3,7 +3,6 @@ package move
 import (
 	"bytes"
 	"context"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"colloid.net/cli/docker/engine"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/images"
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/operator"
 )
@@ -95,7 +95,7 @@ func (r *registryAccess) findLogin(ctx context.Context) engine.Login {
 	}
 
 	// Most accounts have no such file.
-	own, _ := os.ReadFile(filepath.Join(directory, "config.json"))
+	own, _ := safepath.ReadRegular(filepath.Join(directory, "config.json"), engine.SettingsSizeMax)
 	if login := engine.LastingLogin(own, r.registry); login.User != "" {
 		return login
 	}

@@ -62,7 +62,7 @@ var (
 
 // crontabCalls reads the crontab of an account, or one of the system if owner is "".
 func crontabCalls(path, owner string) (all []Call) {
-	settings := map[string]string{}
+	settings, work := map[string]string{}, 0
 	for i, line := range strings.Split(readText(path), "\n") {
 		if setting := cronSetting.FindStringSubmatch(line); setting != nil {
 			settings[setting[1]] = setting[2]
@@ -79,7 +79,7 @@ func crontabCalls(path, owner string) (all []Call) {
 		}
 
 		s := cronShell(account, settings)
-		s.script = path
+		s.script, s.work = path, &work
 		all = append(all, s.calls(command, i+1)...)
 	}
 	return all

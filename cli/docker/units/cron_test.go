@@ -53,3 +53,19 @@ save() {
 		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }
+
+func TestOneCrontabCostsBoundedWork(t *testing.T) {
+	top := t.TempDir()
+	os.MkdirAll(top+"/var/spool/cron", 0o755)
+	os.WriteFile(top+"/var/spool/cron/anna", []byte(strings.Repeat("@daily "+top+"/script\n", 20)), 0o600)
+	os.WriteFile(top+"/var/spool/cron/bert", []byte("@daily docker top web\n"), 0o600)
+	os.WriteFile(top+"/script", []byte("a="+strings.Repeat("a", 4000)+"\n"+strings.Repeat("docker $a\n", 1000)), 0o755)
+
+	calls, size := CronCalls(top), 0
+	for _, c := range calls {
+		size += len(strings.Join(c.Words, ""))
+	}
+	if last := calls[len(calls)-1]; size > 2*workMax || filepath.Base(last.Script) != "bert" {
+		t.Errorf("the calls have %d bytes, and end in %s", size, last.Script)
+	}
+}

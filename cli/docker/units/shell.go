@@ -26,6 +26,7 @@ type shell struct {
 	directory string
 	variables map[string]string
 	followed  *int // how many scripts have been read for the first command, or nil
+	work      *int // see spend
 }
 
 const (
@@ -33,7 +34,27 @@ const (
 	scriptSizeMax  = 64 << 10
 	scriptsMax     = 64
 	wordSizeMax    = 4 << 10
+	// workMax bounds the text that one unit's command, or one crontab, has read and expanded. Every account can write those.
+	workMax = 8 << 20
 )
+
+// spend counts some bytes of work, and reports whether the shell may go on.
+func (s *shell) spend(bytes int) bool {
+	s.work = cmp.Or(s.work, new(0))
+	*s.work += bytes
+	return *s.work <= workMax
+}
+
+// read is readText within workMax.
+func (s *shell) read(path string) string {
+	if !s.spend(len(path)) {
+		return ""
+	}
+
+	text := readText(path)
+	s.spend(len(text))
+	return text
+}
 
 // calls returns the calls in some text that begins at a line of the script.
 func (s *shell) calls(text string, firstLine int) (all []Call) {
@@ -97,6 +118,7 @@ const computed = "$()"
 func (s *shell) expand(parts []syntax.WordPart) string {
 	var text strings.Builder
 	for _, part := range parts {
+		before := text.Len()
 		switch part := part.(type) {
 		case *syntax.Lit:
 			text.WriteString(strings.ReplaceAll(part.Value, `\`, ""))
@@ -110,7 +132,7 @@ func (s *shell) expand(parts []syntax.WordPart) string {
 			text.WriteString(computed)
 		}
 
-		if text.Len() > wordSizeMax {
+		if !s.spend(text.Len()-before) || text.Len() > wordSizeMax {
 			return computed
 		}
 	}
@@ -207,7 +229,7 @@ func (s *shell) runOther(all, words []string) []Call {
 	// A cron job often runs its script through a program such as flock, nice or timeout.
 	program := words[0]
 	if s.isCron && slices.Contains(runners, filepath.Base(program)) {
-		isScript := func(word string) bool { return strings.HasPrefix(readText(s.locate(word)), "#!") }
+		isScript := func(word string) bool { return strings.HasPrefix(s.read(s.locate(word)), "#!") }
 		program = words[1+slices.IndexFunc(words[1:], isScript)]
 	}
 	return s.follow(program, loginIn(all[:len(all)-len(words)]), maps.Clone(s.variables))
@@ -239,7 +261,7 @@ func (s *shell) locate(program string) string {
 	for _, directory := range filepath.SplitList(s.variables["PATH"]) {
 		path := filepath.Join(directory, program)
 		isSystems := slices.Contains([]string{"/bin", "/sbin", "/usr/bin", "/usr/sbin"}, directory)
-		if !isSystems && filepath.IsAbs(path) && readText(path) != "" {
+		if !isSystems && filepath.IsAbs(path) && s.read(path) != "" {
 			return path
 		}
 	}
@@ -254,14 +276,14 @@ func (s *shell) follow(program, login string, variables map[string]string) []Cal
 	}
 
 	path := s.locate(program)
-	text := readText(path)
+	text := s.read(path)
 	if text == "" {
 		return nil
 	}
 
 	*s.followed++
 	inner := shell{setting: s.setting, isCron: s.isCron, script: path, depth: s.depth + 1, directory: s.directory, variables: variables, followed: s.followed}
-	inner.login = cmp.Or(s.login, login)
+	inner.login, inner.work = cmp.Or(s.login, login), s.work
 	return inner.calls(text, 1)
 }
 

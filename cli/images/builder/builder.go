@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -65,6 +66,17 @@ func (b Builder) program() (string, error) {
 	}
 	return exec.LookPath(string(b))
 }
+
+// IsSnap reports whether the builder is a snap. That has a mount namespace of its own, and sees none of its caller's mounts.
+func (b Builder) IsSnap() bool {
+	path, _ := b.program() // running it reports the failure
+	launcher, _ := filepath.EvalSymlinks(path)
+	return filepath.Base(launcher) == "snap"
+}
+
+// StaysInContext reports whether root's builder keeps the links in a context from leading out of it. Buildah and Podman do, by changing
+// their root directory. They also mount the context itself for RUN --mount, where its links must work.
+func (b Builder) StaysInContext() bool { return b != "docker" }
 
 func (b Builder) command(ctx context.Context, arguments ...string) *exec.Cmd {
 	path, err := b.program()

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -204,5 +205,51 @@ func TestRestoreResumesEditsOrNamesTheCommand(t *testing.T) {
 		h.write("cert.pem", certificate(3))
 		h.restart().ExpectError(t, exit.OK)
 		h.expectFile("/cert.pem", certificate(3))
+	}
+}
+
+// rebuiltHost has lost its records, and has restored the project from a backup.
+func rebuiltHost(t *testing.T) *editedHost {
+	h := deployedHost(t)
+	saved := api.BackupDefinition{Key: proxyKey, Spec: h.Entries(proxyKey).Entries[0].Value}
+	saved.Environment = h.Bodies[h.Held(proxyKey).EnvironmentDigest]
+	h.Backup = []api.BackupDefinition{saved}
+	h.runAs(false, "delete", "--yes").ExpectError(t, exit.OK)
+	h.check(os.RemoveAll(h.records))
+
+	var output bytes.Buffer
+	streams := client.Environment{Input: strings.NewReader(""), Output: &output, Errors: &output, Root: true}
+	if code := h.Main(streams, h.variables, "restore", "site", "--cell", "host1", "--yes", "--wait=false"); code != exit.OK {
+		t.Fatalf("exit %d: %s", code, &output)
+	}
+	return h
+}
+
+func TestRebuiltHostNamesTheCommandThatResumesEdits(t *testing.T) {
+	h := rebuiltHost(t)
+	h.tick(1)
+	h.expectAlarm("has been restored", "colloid up -d")
+
+	h.write("cert.pem", certificate(2))
+	h.restart().ExpectError(t, exit.OK, "keeps its deployed copy", "up -d")
+	if r := h.run("exec", "-T", "proxy", "true"); !strings.Contains(r.Errors, "keeps its deployed copy") {
+		t.Errorf("exec gives no warning: %+v", r)
+	}
+
+	h.up().ExpectError(t, exit.OK)
+	h.write("cert.pem", certificate(3))
+	h.tick(2)
+	h.expectAlarm()
+	h.expectFile("/cert.pem", certificate(3))
+}
+
+func TestDeployFromElsewhereEndsTheAlarmOfARebuiltHost(t *testing.T) {
+	h := rebuiltHost(t)
+	h.tick(1)
+	h.deployFromCI("conf/site.conf", "second")
+	h.tick(1)
+	h.expectAlarm()
+	if left, _ := filepath.Glob(h.records + "/*.json"); len(left) > 0 {
+		t.Errorf("the timer keeps running for %s", left)
 	}
 }
