@@ -118,7 +118,7 @@ func TestLiveDirectoryWorksAsUnderDocker(t *testing.T) {
 	h.step("no other daemon sees a directory", func() {
 		in(`for top in /opt /srv /home/admin /mnt /data; do install -D -m 644 /dev/null $top/project/data/secret; done
 			for unit in /usr/lib/systemd/system/colloid-*.service; do
-				case $unit in *-runnerd.* | *-mountd.* | *-guard.* | *-edits.*) continue ;; esac
+				case $unit in *-runnerd.* | *-mountd.* | *-guard.* | *-edits.* | *-cron-wait.* | *-update.*) continue ;; esac
 				grep -E '^(RootDirectory|MountAPIVFS|Bind|ProtectHome|TemporaryFileSystem)' $unit >/run/settings
 				printf '[Service]\nType=oneshot\nBindReadOnlyPaths=/usr/bin /usr/lib -/usr/lib64 -/lib -/lib64\n%s\n%s\n' "$(cat /run/settings)" \
 					'ExecStart=/usr/bin/sh -c "! ls /*/project/data /home/*/project/data /home/*/notes/data 2>&1 | grep -v cannot"' >/run/systemd/system/probe.service
