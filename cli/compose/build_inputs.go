@@ -12,7 +12,7 @@ import (
 	"colloid.net/internal/safepath"
 )
 
-// A builder takes names, and another account can exchange what those lead to after Builds has admitted them. So each is admitted again
+// A builder takes names, and another account can exchange their files after Builds has admitted them. So each is admitted again
 // as a descriptor, and root's builder gets new names for those descriptors.
 
 // BuildInputs are the open files and the context of one build.
@@ -73,7 +73,7 @@ func (in *BuildInputs) open() error {
 	return in.addContext(last)
 }
 
-// rename chooses the name of an argument's path. It keeps the last element, by which Docker finds what it has cached of a context.
+// rename chooses the name of an argument's path. It keeps the last element, by which Docker finds its cache of a context.
 func (in *BuildInputs) rename(index int, flag, path string) string {
 	name := filepath.Join(fmt.Sprint(index), filepath.Base(path))
 	in.names[index] = inputName{flag, name}

@@ -27,7 +27,7 @@ func (p *Project) noteNamed(o Options) {
 	}
 }
 
-// readOnce admits a file, and returns its content. A later call gets the same content, whatever has happened to the file.
+// readOnce admits a file, and returns its content. A later call gets the same content, even if the file has changed.
 func (p *Project) readOnce(name string, limit int) ([]byte, error) {
 	path, err := filepath.Abs(name)
 	if err != nil {

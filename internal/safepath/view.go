@@ -2,8 +2,8 @@ package safepath
 
 import "errors"
 
-// A library or a program that takes only names would open them again, and find whatever is there by then. Root therefore runs it in a
-// view of the file system in which those names lead to what root has already checked.
+// A library or a program that takes only names would open them again, and might find other files by then. Root therefore runs it in a
+// view of the file system in which those names lead to the files that it has checked.
 
 // ErrNoView means that this process cannot mount file systems, because it is not the root of a Linux machine. A container's root is not.
 var ErrNoView = errors.New("cannot change this process's view of the file system")
