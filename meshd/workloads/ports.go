@@ -158,17 +158,15 @@ func (pc *portChecks) tellProject(view *workloadView) {
 
 // mayHaveProxy reports whether a workload shares a network with another project, or with a service that publishes a port.
 func (pc *portChecks) mayHaveProxy(view *workloadView) bool {
-	isJoined := func(network string) bool { return slices.Contains(view.spec.JoinedNetworks(), network) }
 	isPublished := func(port workload.Port) bool { return port.Host != 0 }
 
-	for key, other := range pc.views.workloads {
-		if other.spec == nil || other.spec.Runtime != workload.RuntimeOCI || other.spec.Client != "" {
-			continue
-		}
-
-		isWayIn := other.spec.ProjectName(key) != view.spec.ProjectName(view.key) || slices.ContainsFunc(other.spec.Ports, isPublished)
-		if isWayIn && slices.ContainsFunc(other.spec.JoinedNetworks(), isJoined) {
-			return true
+	for _, network := range view.spec.JoinedNetworks() {
+		for other := range pc.views.networks[network] {
+			isService := other.spec.Runtime == workload.RuntimeOCI && other.spec.Client == ""
+			isWayIn := other.spec.ProjectName(other.key) != view.spec.ProjectName(view.key) || slices.ContainsFunc(other.spec.Ports, isPublished)
+			if isService && isWayIn {
+				return true
+			}
 		}
 	}
 	return false

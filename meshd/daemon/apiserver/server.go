@@ -387,7 +387,8 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 		}
 	}
 
-	if need == levelWrite && !isHelperCommand(code) {
+	// A timer repeats its note about each service with a copy twice a minute, and that note changes only an alarm.
+	if need == levelWrite && !isHelperCommand(code) && code != api.CodeNoteEdits {
 		s.note(who, code, payload)
 	}
 

@@ -259,6 +259,7 @@ func TestChangesAreLogged(t *testing.T) {
 	c.Do(api.CodeDelete, api.WriteRequest{Key: "spread.old\n"}.Append(nil))
 	c.Do(api.CodeConnect, append([]byte{0}, "127.0.0.1#SECRET"...))
 	c.Do(api.CodeGet, []byte("spread.web"))
+	c.Do(api.CodeNoteEdits, []byte("{}"))
 
 	text := j.text()
 	for _, want := range []string{
