@@ -69,7 +69,7 @@ func measureCommands(h dockerHost) (all []cpuTimes, idle float64) {
 
 	for _, command := range countedCommands {
 		// The status 3 reports an alarm, such as that of the missing backups.
-		times := measureCPU(h, 10, "colloid "+command+" || [ $? = 3 ]")
+		times := measureCPU(h, 5, "colloid "+command+" || [ $? = 3 ]")
 		times.daemons = max(0, times.daemons-time.Duration(idle*float64(times.elapsed)))
 		all = append(all, times)
 	}

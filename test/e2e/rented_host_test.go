@@ -197,7 +197,7 @@ func TestColloidFitsIntoUbuntu(t *testing.T) {
 		h.writeFile("blog/compose.yaml", "services: {web: {"+boxService+"}}")
 		h.asAdmin("cd blog; sudo docker-compose up -d; sudo docker.distrib ps; sudo docker-compose down", "blog-web-1")
 		h.asAdmin("cd shop; sudo env PATH=/usr/bin:/bin /usr/local/bin/docker-compose exec -T web cat /www/price", "3")
-		h.asAdmin("cd shop; sudo docker-compose stop; ! curl -sSm 5 127.0.0.1:8080 || exit; sudo docker-compose start")
+		h.asAdmin("cd shop; sudo docker-compose stop; if curl -sSm 5 127.0.0.1:8080; then exit 1; fi; sudo docker-compose start")
 	})
 
 	h.part("doctor names a dropped capability", func(h dockerHost) {
@@ -239,9 +239,21 @@ func TestColloidFitsIntoUbuntu(t *testing.T) {
 		h.same("the daemons", h.asRoot(daemons), before)
 	})
 
+	// The reboot forgets this mount.
+	const mountDisk = "mount --bind /srv/disk /srv/media"
+	h.writeFile("tv/compose.yaml", "{x-colloid: {host: {host1: [/srv/media]}}, services: {web: {"+boxService+", ports: ['8082:80'], volumes: ['/srv/media:/www']}}}")
+	h.asRoot("install -d -o nobody -g nogroup /srv/disk /srv/media; echo film >/srv/disk/index.html; " + mountDisk)
+	h.asAdmin(`colloid cluster policy add runnerd 'path /srv/media project=tv'; cd tv; colloid up --wait
+		echo '@reboot cat shop/data/price >seen.new 2>&1; mv seen.new seen' | crontab`)
+	h.check(h.Reboot(t.Context()))
+
+	h.part("a service waits for its disk", func(h dockerHost) {
+		h.awaitText("colloid status | tr -s '\\n ' ' '", "/srv/media was a mount point")
+		h.asRoot("if curl -sSm 5 127.0.0.1:8082; then exit 1; fi; " + mountDisk)
+		h.awaitText("curl -sSm 5 127.0.0.1:8082", "film")
+	})
+
 	h.part("an @reboot job finds the live directory", func(h dockerHost) {
-		h.asAdmin(`echo '@reboot cat shop/data/price >seen.new 2>&1; mv seen.new seen' | crontab`)
-		h.check(h.Reboot(t.Context()))
 		h.awaitText("cat ~admin/seen", "")
 		h.same("the job's output", h.on(h.Host, "cat ~admin/seen"), "3")
 	})
