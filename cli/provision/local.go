@@ -96,12 +96,13 @@ func (c *change) noteMovedProjects() {
 		return
 	}
 
+	deployed := hostsetup.DeployedIn(c.app, registers)
 	for _, p := range list {
-		if hostsetup.LacksKey(c.app, registers, p.Name) {
+		if deployed.LacksKey(p.Name) {
 			c.app.Talk("warning: the jobs for %s still need the keys in ~/.config/colloid\n"+
 				"  Before you delete those keys here, run `colloid moved update`.", p.Name)
 		}
-		if hostsetup.NeedsAdmin(registers, p.Name) {
+		if deployed.NeedsAdmin(p.Name) {
 			c.app.Talk("warning: without an admin's key on this host, jobs can run commands in %s, but cannot stop, start or update it\n"+
 				"  Only an admin may deploy a project that uses the host's network, a device or a similar privilege.", p.Name)
 		}

@@ -121,12 +121,10 @@ func (u *hostUpdate) plan(ctx context.Context, s *client.Session, list movedlist
 	u.links = isSystem && len(list) > 0 && !movedlist.PlanLinks(u.app.Variable).AreComplete()
 
 	var directories []live.Candidate
+	deployed := hostsetup.DeployedIn(u.app, registers)
 	for _, entry := range list {
-		specs := registers.Specs()
-		maps.DeleteFunc(specs, func(_ string, spec *workload.Spec) bool {
-			return spec.WrittenProject() != entry.Name || spec.Client != ""
-		})
-		if hostsetup.LacksKey(u.app, registers, entry.Name) {
+		specs := deployed.Workloads(entry.Name)
+		if deployed.LacksKey(entry.Name) {
 			u.keyless = slices.AppendSeq(u.keyless, maps.Values(specs))
 		}
 		if entry.Format >= movedlist.Current || len(specs) == 0 {

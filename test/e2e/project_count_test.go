@@ -30,9 +30,10 @@ test $(colloid ps --all-projects | grep -c '^p[0-9]*-web') = $((%[1]d + 4))`
 
 // countedCommands run in the directory of the first project, and leave it as they found it.
 var countedCommands = []string{
-	"status", "status -o json", "ls", "ps", "ps --all-projects", "cells", "volumes", "images", "events", "releases", "network ingress", "doctor",
-	"config", "logs web", "exec -T web true", "top", "up --dry-run", "up -d", "trust show", "cluster diff", "volumes snapshot p1-data",
-	"restart", "stop; colloid start", "down; colloid up -d", "up -d --force-recreate",
+	"colloid status", "colloid ls", "colloid ps", "colloid ps --all-projects", "colloid cells", "colloid volumes", "colloid images", "colloid events",
+	"colloid releases", "colloid doctor", "colloid cluster diff", "colloid logs web", "colloid exec -T web true", "colloid up -d",
+	"docker ps", "docker compose ls", "docker exec p1-web-1 true", "colloid volumes snapshot p1-data",
+	"colloid restart", "colloid stop; colloid start", "colloid down; colloid up -d", "colloid up -d --force-recreate",
 }
 
 // daemonsTime defines a shell function that prints the microseconds of CPU time that all of Colloid's units have used.
@@ -69,7 +70,7 @@ func measureCommands(h dockerHost) (all []cpuTimes, idle float64) {
 
 	for _, command := range countedCommands {
 		// The status 3 reports an alarm, such as that of the missing backups.
-		times := measureCPU(h, 5, "colloid "+command+" || [ $? = 3 ]")
+		times := measureCPU(h, 5, command+" || [ $? = 3 ]")
 		times.daemons = max(0, times.daemons-time.Duration(idle*float64(times.elapsed)))
 		all = append(all, times)
 	}
@@ -83,7 +84,7 @@ func TestBenchmarkCommandsAmongProjects(t *testing.T) {
 	h := startUbuntuHost(t)
 	h.asRoot("colloid init localhost")
 	h.loadImage("box:1", boxImage(t, "1", nil))
-	h.asRoot("colloid images push box:1")
+	h.asRoot("colloid images push box:1; colloid moved link") // each project is then listed, as after a move
 	h.writeFile("compose.yaml", countedProject)
 
 	deployed := 0
@@ -101,7 +102,7 @@ func TestBenchmarkCommandsAmongProjects(t *testing.T) {
 	fmt.Println("| Command | CLI at 10 | Daemons at 10 | CLI at 100 | Daemons at 100 | Growth |\n|---|---|---|---|---|---|")
 	for i, command := range countedCommands {
 		growth := float64(many[i].cli+many[i].daemons) / float64(few[i].cli+few[i].daemons)
-		fmt.Printf("| `%s` | %d | %d | %d | %d | %.1f |\n", strings.ReplaceAll(command, "; colloid ", "`, and `"),
+		fmt.Printf("| `%s` | %d | %d | %d | %d | %.1f |\n", strings.ReplaceAll(command, "; ", "`, and `"),
 			few[i].cli.Milliseconds(), few[i].daemons.Milliseconds(), many[i].cli.Milliseconds(), many[i].daemons.Milliseconds(), growth)
 		if growth > 10 {
 			t.Errorf("%s grows faster than the projects", command)

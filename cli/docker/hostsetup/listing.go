@@ -39,7 +39,7 @@ func EnsureListed(ctx context.Context, s *client.Session, project *compose.Proje
 	// The list comes first, so that the project is safe from Docker in any case. `colloid status` goes on naming a key that lacks it.
 	registers, err := s.ReadAll()
 	if err == nil {
-		err = GrantKeys(ctx, a, specsOf(registers, entry.Name))
+		err = GrantKeys(ctx, a, DeployedIn(a, registers).specs(entry.Name))
 	}
 	if err == nil {
 		return nil

@@ -23,13 +23,14 @@ func RaiseOutdated(s *client.Session, status *api.Status) {
 		return
 	}
 
+	deployed, isLinked := DeployedIn(s.App, registers), IsLinked(s.App)
 	var older, keyless []string
 	for _, p := range list {
 		switch {
-		case len(specsOf(registers, p.Name)) == 0:
+		case len(deployed.Workloads(p.Name)) == 0:
 		case p.Format < movedlist.Current:
 			older = append(older, p.Name)
-		case IsLinked(s.App) && LacksKey(s.App, registers, p.Name):
+		case isLinked && deployed.LacksKey(p.Name):
 			keyless = append(keyless, p.Name)
 		}
 	}
