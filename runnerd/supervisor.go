@@ -194,7 +194,6 @@ func (s *Supervisor) loop() {
 		case call := <-s.calls:
 			call()
 		case <-tick:
-			tick = idle.Next(s.options.Timing.PolicyCheck)
 			s.checkPolicy()
 			if s.resources.check(&s.policy.Containers) {
 				// A device or an address may have appeared, so meshd should ask again.
@@ -209,6 +208,10 @@ func (s *Supervisor) loop() {
 			s.recorder.check(s)
 			s.checkNetwork()
 			s.publisher.update()
+
+			// The checks visit every instance. On a starved host they can outlast their period, and would then always be due,
+			// ahead of the calls that wait, such as the one that feeds systemd's watchdog.
+			tick = idle.Next(s.options.Timing.PolicyCheck)
 		case <-s.quit:
 			s.end()
 			return
