@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -21,6 +22,7 @@ type BuildInputs struct {
 	arguments []string                    // as in Build
 	names     map[int]inputName           // for the arguments that end in a path, by index
 	files     map[string]*safepath.Handle // by inputName.name; a missing file is left for the builder to report
+	lists     map[string]*safepath.Handle // likewise, the targets of those of the context's ignoreFiles that are links
 	copied    string                      // the temporary context, or ""
 }
 
@@ -35,7 +37,8 @@ var ignoreFiles = []string{".dockerignore", ".containerignore"}
 
 // OpenBuild opens all that a build reads from this machine. The caller closes the result.
 func (p *Project) OpenBuild(b Build) (*BuildInputs, error) {
-	in := &BuildInputs{project: p, arguments: slices.Clone(b.Arguments), names: map[int]inputName{}, files: map[string]*safepath.Handle{}}
+	in := &BuildInputs{project: p, arguments: slices.Clone(b.Arguments), names: map[int]inputName{}}
+	in.files, in.lists = map[string]*safepath.Handle{}, map[string]*safepath.Handle{}
 	if err := in.open(); err != nil {
 		in.Close()
 		return nil, err
@@ -61,7 +64,7 @@ func (in *BuildInputs) open() error {
 
 		name := in.rename(i, match[1], match[2])
 		for _, suffix := range suffixes {
-			if err := in.add(name+suffix, match[2]+suffix); err != nil {
+			if err := in.add(in.files, name+suffix, match[2]+suffix); err != nil {
 				return err
 			}
 		}
@@ -80,14 +83,14 @@ func (in *BuildInputs) rename(index int, flag, path string) string {
 	return name
 }
 
-func (in *BuildInputs) add(name, path string) error {
+func (in *BuildInputs) add(to map[string]*safepath.Handle, name, path string) error {
 	h, err := in.project.files.Find(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 
 	if err == nil {
-		in.files[name] = h
+		to[name] = h
 	}
 	return err
 }
@@ -100,13 +103,13 @@ func (in *BuildInputs) addContext(index int) error {
 		return err
 	}
 	in.files[name] = context
+	in.findDockerfileIn(context, name)
 
-	// The builder could not follow such a link.
 	for _, list := range ignoreFiles {
 		if info, err := context.StatChild(list); err != nil || info.Mode().Type() != fs.ModeSymlink {
 			continue
 		}
-		if err := in.add(filepath.Join(name, list), filepath.Join(path, list)); err != nil {
+		if err := in.add(in.lists, filepath.Join(name, list), filepath.Join(path, list)); err != nil {
 			return err
 		}
 	}
@@ -126,6 +129,22 @@ func (in *BuildInputs) addContext(index int) error {
 	return nil
 }
 
+// findDockerfileIn names an ordinary Dockerfile by its place in the context. For one outside, Docker's classic builder adds a random line
+// to .dockerignore, and so never finds "COPY . ." in its cache. If a link takes that name, the builder only parses its target.
+func (in *BuildInputs) findDockerfileIn(context *safepath.Handle, contextName string) {
+	for i, n := range in.names {
+		h := in.files[n.name]
+		hasList := slices.ContainsFunc(ignoreFiles, func(suffix string) bool { return in.files[n.name+suffix] != nil })
+		if n.flag != "--file=" || h == nil || hasList || filepath.Base(h.Path) != filepath.Base(n.name) {
+			continue
+		}
+
+		if inside, err := filepath.Rel(context.Path, h.Path); err == nil && filepath.IsLocal(inside) {
+			in.names[i] = inputName{n.flag, filepath.Join(contextName, inside)}
+		}
+	}
+}
+
 // HidesCredentials reports whether the build gets a copy of its context, without the credentials in .git.
 func (in *BuildInputs) HidesCredentials() bool { return in.copied != "" }
 
@@ -135,7 +154,12 @@ func (in *BuildInputs) Arguments() []string { return in.arguments }
 // Show calls build with arguments that lead only to the open files. Unless followsLinks is set, no path in the context leads through
 // a link. Another account than root gets Arguments.
 func (in *BuildInputs) Show(followsLinks bool, build func(arguments []string) error) error {
-	err := safepath.Showing{Files: in.files, FollowsLinks: followsLinks}.Enter(func(directory string) error {
+	files := maps.Clone(in.files)
+	if !followsLinks { // Buildah would fail to copy a link that is a mount point
+		maps.Copy(files, in.lists)
+	}
+
+	err := safepath.Showing{Files: files, FollowsLinks: followsLinks}.Enter(func(directory string) error {
 		arguments := slices.Clone(in.arguments)
 		for i, n := range in.names {
 			arguments[i] = n.flag + filepath.Join(directory, n.name)
@@ -150,8 +174,10 @@ func (in *BuildInputs) Show(followsLinks bool, build func(arguments []string) er
 
 // Close releases the files, and removes the copy of the context.
 func (in *BuildInputs) Close() {
-	for _, h := range in.files {
-		h.Close()
+	for _, files := range []map[string]*safepath.Handle{in.files, in.lists} {
+		for _, h := range files {
+			h.Close()
+		}
 	}
 	_ = os.RemoveAll(in.copied) // it ignores ""
 }

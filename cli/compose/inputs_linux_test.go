@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -175,5 +176,41 @@ func TestExchangedFilesMisleadNoBuilder(t *testing.T) {
 				t.Fatalf("exchanging %s with a link has let the builder read root's file", name)
 			}
 		}
+	}
+}
+
+func TestShownContextHasItsDockerfileAndItsLinks(t *testing.T) {
+	testenv.Needs(t, testenv.Mounts)
+	directory := t.TempDir()
+	writeFiles(t, directory, map[string]string{"compose.yaml": "name: shop\nservices: {web: {build: .}}", "Dockerfile": "", ".gitignore": ""})
+	if err := os.Symlink(".gitignore", directory+"/.dockerignore"); err != nil {
+		t.Fatal(err)
+	}
+
+	p, err := Open(Options{Files: []string{directory + "/compose.yaml"}, Build: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	all, err := p.Builds("linux/amd64")
+	if err != nil {
+		t.Fatal(err)
+	}
+	inputs, err := p.OpenBuild(all[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer inputs.Close()
+
+	err = inputs.Show(true, func(arguments []string) error {
+		context := arguments[len(arguments)-1]
+		if !slices.Contains(arguments, "--file="+context+"/Dockerfile") {
+			t.Errorf("the Dockerfile is outside the context: %q", arguments)
+		}
+
+		_, err := os.Readlink(context + "/.dockerignore")
+		return err
+	})
+	if err != nil {
+		t.Error(err)
 	}
 }
