@@ -3,7 +3,6 @@ package e2e
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
@@ -17,10 +16,7 @@ import (
 )
 
 // proxiedShop is a Compose project on one host. Its application writes a volume, and sits behind a proxy of its own.
-type proxiedShop struct {
-	networked
-	compose string
-}
+type proxiedShop struct{ updatedHost }
 
 const proxiedShopFile = `name: shop
 volumes: {data: {}}
@@ -37,7 +33,7 @@ services:
 `
 
 func startProxiedShop(t *testing.T) proxiedShop {
-	s := proxiedShop{startNetworked(t, cluster.Options{Cells: 1, Named: true}, nil), filepath.Join(t.TempDir(), "compose.yaml")}
+	s := proxiedShop{startUpdatedHost(t, cluster.Options{}, nil)}
 	s.check(os.WriteFile(s.compose, fmt.Appendf(nil, proxiedShopFile, s.in("shop:1"), s.in("idle:1")), 0o644))
 
 	s.publish("", "200 OK", "one")
@@ -65,19 +61,6 @@ func (s proxiedShop) serves(want string) {
 			return fmt.Errorf("got %q", got)
 		}
 		return nil
-	})
-}
-
-func (s proxiedShop) awaitAlarms(code api.AlarmCode, want int) {
-	s.t.Helper()
-	s.await(s.Cells[0], fmt.Sprint(want, " of the alarm ", code), func(status *api.Status) bool {
-		count := 0
-		for _, alarm := range status.Alarms {
-			if alarm.Code == code {
-				count++
-			}
-		}
-		return count == want
 	})
 }
 

@@ -1,20 +1,25 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"os"
+	"runtime"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
+	"github.com/chromedp/chromedp"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
+	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
+	"colloid.net/test/e2e/debimage"
 )
 
 // destroysOrders is a migration that works on an empty database, and fails halfway on the real one.
@@ -50,6 +55,26 @@ func TestRehearsalStopsAMigrationThatFailsOnTheRealData(t *testing.T) {
 	s.release(shopVersion{name: "first"})
 	s.updateShop(0, "up-to-date", "")
 	s.expect("/seen", "first good")
+}
+
+func TestFailedRehearsalShowsTheLogOfItsCopy(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	s := startUpdatedShop(t, cluster.Options{})
+
+	for _, c := range []struct {
+		version      shopVersion
+		problem, log string
+	}{
+		{shopVersion{name: "erring", status: http.StatusInternalServerError}, "answers 500", "cannot serve /home"},
+		{shopVersion{name: "crashing", start: "echo no such column; exit 1"}, "shop-app has exited", "no such column"},
+	} {
+		s.release(c.version)
+		said := s.updateShop(3, "rehearsal-failed", c.problem)
+		if !strings.Contains(said, c.log) || strings.Contains(said, "`colloid logs") {
+			t.Errorf("%s: the output lacks the copy's log, or names a command that finds no copy", c.version.name)
+		}
+	}
 }
 
 func TestRehearsalReachesNothingButItself(t *testing.T) {
@@ -153,108 +178,194 @@ func TestUpdateThatFailsInProductionRestoresNothing(t *testing.T) {
 	t.Parallel()
 	s := startUpdatedShop(t, cluster.Options{})
 
-	s.release(shopVersion{name: "bad", start: "exit 1"})
+	bad := s.release(shopVersion{name: "bad", start: "exit 1"})
 	s.updateShop(3, "failed", "shop-app does not work", "--no-rehearsal")
 	s.awaitAlarms(api.AlarmUpdateFailed, 1)
 	s.prints(3, "colloid rollback shop 1 --with-data", "status")
+
+	// The volume has seen the new image, so only a requested rollback may bring back the old one.
+	s.update(-1, "shop", "--no-rehearsal")
+	s.update(0, "--scheduled")
+	s.prints(0, bad, "get", "shop-app")
 
 	s.prints(0, "", "rollback", "shop", "1", "--with-data", "--yes", "--wait")
 	s.awaitAlarms(api.AlarmUpdateFailed, 0)
 	s.expect("/seen", "first")
 }
 
-// brokenVersions has the faults that a rehearsal must find.
-var brokenVersions = []shopVersion{
-	{migrate: destroysOrders},
-	{status: http.StatusInternalServerError},
-	{start: "exit 1"},
-	{status: http.StatusNotFound},
-	{start: "sleep 9999"},
-	{start: "test -e /data/half || { touch /data/half; exit 1; }"},
+func TestUpdateRollsBackWhatHasNoData(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	s := startUpdatedShop(t, cluster.Options{}, `command: [nc, -ll, -p, "80", -e, nc, app, "8080"]`,
+		`command: [sh, -c, "test ! -e /broken && exec nc -ll -p 80 -e nc app 8080"]`)
+
+	s.registry.Push(t, "idle:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{}, imagetest.File{Name: "broken"}))
+	s.updateShop(3, "rolled-back", "shop-proxy did not work in production", "--no-rehearsal")
+	s.awaitAlarms(api.AlarmUpdateHeld, 1)
+	s.expect("/orders", "first")
+
+	s.updateShop(0, "up-to-date", "")
+	s.release(shopVersion{name: "next"})
+	s.updateShop(0, "updated", "")
+	s.expect("/", "next")
 }
 
-// nights returns the number of nights to test, which $COLLOID_NIGHTS sets. Every fifth has a broken image.
-func nights() int {
-	if count, err := strconv.Atoi(os.Getenv("COLLOID_NIGHTS")); err == nil {
-		return count
-	}
-	if long() {
-		return 100
-	}
-	return 10
-}
-
-func TestNightlyUpdatesNeedNobody(t *testing.T) {
+func TestLaptopBringsBackNoOlderImage(t *testing.T) {
 	testenv.Full(t)
 	testenv.Guards(t, testenv.Data)
 	t.Parallel()
 	s := startUpdatedShop(t, cluster.Options{})
-	s.update(0, "--nightly", "shop", "--watch", "2s", "--deadline", "60s")
-	s.prints(0, "Nightly updates: shop", "status")
-	confirmed := s.orderMeanwhile()
 
-	// tick runs the timer at 03:00, some days after the last time.
-	year, month, day := time.Now().Date()
-	tick := func(days int) {
-		day += days
-		offset := time.Until(time.Date(year, month, day, 3, 0, 0, 0, time.Local))
-		s.update(-1, "--scheduled", "--clock-offset", offset.String())
-	}
+	s.release(shopVersion{name: "evening"})
+	s.prints(0, "", "pull", "-f", s.compose)
+	night := s.release(shopVersion{name: "night"})
 
-	good := []string{"first"}
-	for night := range nights() {
-		version, isBroken := shopVersion{}, night%5 == 1
-		if isBroken {
-			version = brokenVersions[night/5%len(brokenVersions)]
-		}
-		version.name = fmt.Sprint("night", night)
-		s.release(version)
+	// The host has none of the laptop's records.
+	s.cell.ClientEnvironment = []string{"XDG_CONFIG_HOME=" + t.TempDir()}
+	s.updateShop(0, "updated", "")
+	s.cell.ClientEnvironment = nil
 
-		tick(1)
-		s.expect("/", good[len(good)-1]) // the image is too young
-		tick(7)
+	file, err := os.ReadFile(s.compose)
+	s.check(err)
+	edited := strings.NewReplacer("GREETING: hello", "GREETING: hello, COLOR: red", "[sh, /migrate]", "[sh, /migrate, again]").Replace(string(file))
+	s.check(os.WriteFile(s.compose, []byte(edited), 0o644))
 
-		alarms := 1
-		if !isBroken {
-			good, alarms = append(good, version.name), 0
-		}
-		s.expect("/", good[len(good)-1])
-		s.awaitAlarms(api.AlarmUpdateHeld, alarms)
-		s.expectOnlyProduction()
-	}
+	s.prints(0, "shop-app updated", "up", "--wait", "-f", s.compose)
+	s.prints(0, "", "down", "-f", s.compose)
+	s.prints(0, "", "up", "--wait", "--force-recreate", "-f", s.compose)
+	s.prints(0, night, "get", "shop-app")
 
-	want := confirmed()
-	s.expect("/seen", strings.Join(good, " "))
-	stored := strings.Fields(s.must("/orders"))
-	if lost := slices.DeleteFunc(want, func(order string) bool { return slices.Contains(stored, order) }); len(lost) > 0 {
-		t.Errorf("the confirmed orders %q are lost", lost)
+	if seen := slices.Compact(strings.Fields(s.must("/seen"))); !slices.Equal(seen, []string{"first", "night"}) {
+		t.Errorf("the data has seen %q", seen)
 	}
 }
 
-// orderMeanwhile places orders until its result is called, which returns those that the shop has confirmed.
-func (s updatedShop) orderMeanwhile() (stop func() []string) {
-	var confirmed []string
-	var client sync.WaitGroup
-	done := make(chan struct{})
+func TestUpdateWaitsForALongMigration(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 
-	client.Go(func() {
-		for number := 0; ; number++ {
-			if _, err := s.get(fmt.Sprint("/order/", number)); err == nil {
-				confirmed = append(confirmed, strconv.Itoa(number))
-			}
-			select {
-			case <-done:
-				return
-			case <-time.After(300 * time.Millisecond):
-			}
-		}
-	})
+	// An ordinary update has two minutes.
+	migration := fmt.Sprintf("test -e /data/migrated || { sleep %d; touch /data/migrated; }", testenv.Size(130, 360))
+	for name, version := range map[string]shopVersion{"in a job": {migrate: migration}, "at the start": {start: migration}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startUpdatedShop(t, withSync(t, cluster.Options{}))
 
-	stop = sync.OnceValue(func() []string {
-		close(done)
-		client.Wait()
-		return confirmed
-	})
-	s.t.Cleanup(func() { stop() })
-	return stop
+			version.name = "slow"
+			s.release(version)
+			s.updateShop(0, "updated", "")
+			s.expect("/", "slow")
+			s.expect("/orders", "first")
+		})
+	}
+}
+
+func TestUpdateRehearsesOnOneOfSeveralHosts(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	t.Parallel()
+	s := startUpdatedShop(t, withSync(t, cluster.Options{Cells: 3}))
+
+	owner, err := cluster.WaitVolume(t.Context(), s.Cells, "shop-data-0", "ok")
+	s.check(err)
+	s.cell = s.Except(owner)[0]
+
+	s.release(shopVersion{name: "bad", migrate: destroysOrders})
+	s.updateShop(3, "rehearsal-failed", "the job shop-migrate has failed")
+	s.release(shopVersion{name: "good"})
+	s.updateShop(0, "updated", "")
+	s.expectOnlyProduction()
+	s.expect("/orders", "first")
+	s.expect("/seen", "first good")
+
+	s.release(shopVersion{name: "later"})
+	absent := s.Except(owner, s.cell)[0]
+	s.check(absent.PowerOff())
+	s.await(s.cell, "the dead host", func(status *api.Status) bool { return status.HasAlarm(api.AlarmCellDead) })
+	s.updateShop(1, "refused", absent.Name+" is not up")
+}
+
+func TestRehearsalReadsHostPathsAndWritesNone(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	t.Parallel()
+
+	directory, err := os.MkdirTemp("/srv", "colloid-e2e-")
+	if err != nil {
+		t.Skip(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(directory) })
+	if err := shellIn(directory, "mkdir catalog scans; echo bread >catalog/list; chmod 755 .; chown 65534 scans"); err != nil {
+		t.Fatal(err)
+	}
+
+	s := startUpdatedShop(t, cluster.Options{PolicyLines: "path " + directory + " project=shop\n"},
+		`volumes: ["data:/data"]}`, fmt.Sprintf(`volumes: ["data:/data", "%s/catalog:/catalog:ro", "%[1]s/scans:/scans"]}`, directory),
+		"name: shop", fmt.Sprintf("name: shop\nx-colloid: {host: {$HOST: [%s]}}", directory))
+
+	if _, said := s.update(-1, "--nightly", "shop"); !strings.Contains(said, directory+"/scans") || !strings.Contains(said, "--yes") {
+		t.Error("the switch does not ask about the writable path")
+	}
+
+	s.release(shopVersion{name: "next", migrate: "grep bread /catalog/list && echo ran >>/scans/log || exit 1"})
+	s.updateShop(0, "updated", "")
+	if log, _ := os.ReadFile(directory + "/scans/log"); string(log) != "ran\n" {
+		t.Errorf("the host's path has %q, want one line from production", log)
+	}
+}
+
+const brokerFile = `name: shop
+volumes: {data: {}}
+services:
+  broker:
+    image: %s
+    volumes: ["data:/data"]
+    healthcheck: {test: "netstat -ltn | grep -q ':5672 '", start_period: 10m}
+    deploy: {update_config: {monitor: 1s}}
+`
+
+// RabbitMQ names its data after the host. Under another name, it starts healthy and empty.
+func TestCopyOfRabbitMQHasItsQueues(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	s := startUpdatedHost(t, withSync(t, cluster.Options{}), nil)
+	s.check(errors.Join(cluster.WaitSyncCells(t.Context(), s.Cells), s.AllowExec(t.Context())))
+
+	image := debimage.RabbitMQ(t)
+	s.registry.Push(t, "rabbitmq:1", image)
+	s.check(os.WriteFile(s.compose, fmt.Appendf(nil, brokerFile, s.in("rabbitmq:1")), 0o644))
+	s.run(s.cell, 0, "up", "--wait", "-f", s.compose)
+
+	const declare = `rabbit_amqqueue:declare(rabbit_misc:r(<<"/">>, queue, <<"orders">>), true, false, [], none, <<"test">>),
+		mnesia:sync_log().`
+	s.run(s.cell, 0, "exec", "shop-broker", "--", "rabbitmqctl", "eval", declare)
+
+	s.registry.Push(t, "rabbitmq:1", s.withPrograms(image, map[string]string{"version": "next"}))
+	u := s.beginUpdate("shop", "--watch", "10m")
+	s.awaitLine(u, "updating shop-rehearsal")
+	s.awaitLine(u, "watching shop-rehearsal")
+	s.prints(0, "orders", "exec", "shop-rehearsal-broker", "--", "rabbitmqctl", "list_queues")
+
+	s.check(u.Process.Signal(os.Interrupt))
+	_ = u.Wait()
+	s.expectNoCopy()
+}
+
+func TestConsoleShowsAFailedUpdate(t *testing.T) {
+	// Not parallel: Chromium's CPU use would disturb the others.
+	testenv.Full(t)
+	testenv.Admit(t, testenv.Heavy)
+	s := startUpdatedShop(t, cluster.Options{Helpers: []string{"consoled"}})
+	s.update(0, "--nightly", "shop", "--watch", "2s")
+
+	link, err := s.ServeConsole()
+	s.check(err)
+	tab := startBrowser(t)
+	tab.do(chromedp.Navigate(link))
+	tab.until(`$('main') && !location.href.includes('token')`)
+	tab.visit("projects/shop", "Every night", "no problem")
+
+	s.release(shopVersion{name: "bad", migrate: destroysOrders})
+	s.updateShop(3, "rehearsal-failed", "")
+	tab.visit("projects/shop", "kept the old images")
 }

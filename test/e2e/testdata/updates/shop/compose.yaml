@@ -1,0 +1,30 @@
+# A shop with PostgreSQL and a job for its migrations, behind its own nginx.
+name: shop
+x-service: &service {restart: always, deploy: {update_config: {monitor: 1s}}}
+services:
+  proxy:
+    <<: *service
+    image: $REGISTRY/nginx:1
+    ports: ["80:80", "443:443"]
+    volumes: ["./nginx.conf:/etc/nginx/conf.d/default.conf:ro", "./site.pem:/etc/site.pem:ro"]
+    depends_on: [app]
+  migrate:
+    image: $REGISTRY/app:1
+    command: migrate
+    depends_on: {db: {condition: service_healthy}}
+  app:
+    <<: *service
+    image: $REGISTRY/app:1
+    command: serve web
+    healthcheck: {test: "netstat -ltn | grep -q :8080", start_period: 10m}
+    depends_on: {migrate: {condition: service_completed_successfully}, redis: {condition: service_started}}
+  redis:
+    <<: *service
+    image: $REGISTRY/redis:1
+  db:
+    <<: *service
+    image: $REGISTRY/db:1
+    volumes: ["db:/var/lib/postgresql"]
+    healthcheck: {test: pg_isready -h 127.0.0.1, start_period: 10m}
+volumes:
+  db:
