@@ -126,7 +126,7 @@ var otherCommands = strings.Split("backups ls,backups now,backups setup,backups 
 	"cluster witness rm,cluster witness set,cluster witness test,"+
 	"moved link,moved ls,moved rm,moved unlink,moved update,"+
 	"as-root,edits tick,"+ // they use only the local cell; see TestSenderSignsNothingThatTheDaemonHasMadeUp
-	"update,"+ // it uses only the local cell, under the root that the host pins
+	"update,"+ // it uses only the local cell; see TestUpdateSignsNothingThatTheDaemonHasMadeUp
 	"volumes attach,volumes await-boot,volumes detach,volumes fill,volumes history,volumes ls,volumes promote,"+
 	"build,config,ls,stats,volumes scrub,volumes snapshot,wasm invoke", ",")
 

@@ -58,6 +58,11 @@ func (s *Supervisor) findLimitHits() {
 			continue
 		}
 
+		// The kernel prefers a large process of production to a rehearsal's smaller one, whatever oomScore says.
+		if i.spec.IsRehearsal && i.spec.MemoryMiB == 0 {
+			s.options.Groups.LimitToSpare(i.group)
+		}
+
 		hits := s.options.Groups.Path(i.group).Hits()
 		switch {
 		case hits.OOMKills > i.hits.OOMKills:
@@ -88,6 +93,8 @@ func (i *instance) explainExit(hits cgroup.Hits, code int, reason string) string
 
 func (i *instance) memoryShortage(hits cgroup.Hits) string {
 	switch {
+	case i.spec.IsRehearsal && i.spec.MemoryMiB == 0:
+		return "it needed more memory than the other workloads leave"
 	case hits.OwnMemory && i.spec.Runtime == workload.RuntimeWasm: // a module always has a limit
 		return fmt.Sprintf("it needed more than its memory limit of %d MiB", policy.WasmMemoryMiB(i.spec))
 	case hits.OwnMemory:

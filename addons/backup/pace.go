@@ -5,15 +5,12 @@ import (
 	"io"
 	"sync/atomic"
 	"time"
+
+	"colloid.net/internal/pacing"
 )
 
-const (
-	// restWindowMax is the longest time after its start in which a scheduled backup rests.
-	restWindowMax = 150 * time.Second
-	// Work goes on for at least burstMin between two rests, which take at most restMax.
-	burstMin = 50 * time.Millisecond
-	restMax  = time.Second
-)
+// restWindowMax is the longest time after its start in which a scheduled backup rests.
+const restWindowMax = 150 * time.Second
 
 // pace spreads work over time, so that it leaves CPU, disks and links to the workloads. A nil *pace never rests.
 type pace struct {
@@ -45,7 +42,7 @@ func (p *pace) restAfter(worked time.Duration, now time.Time) time.Duration {
 		return 0
 	}
 
-	rest := min(p.ratio*worked, restMax)
+	rest := min(p.ratio*worked, pacing.RestMax)
 	if !p.until.IsZero() {
 		rest = min(rest, p.until.Sub(now))
 	}
@@ -54,18 +51,15 @@ func (p *pace) restAfter(worked time.Duration, now time.Time) time.Duration {
 
 // begin returns the function that one goroutine calls after each small step of its work.
 func (p *pace) begin(ctx context.Context) (rest func()) {
-	resumed := time.Now()
-	return func() {
-		worked := time.Since(resumed)
-		if p == nil || worked < burstMin {
-			return
-		}
+	if p == nil {
+		return func() {}
+	}
 
+	return pacing.Begin(ctx, func(worked time.Duration) time.Duration {
 		duration := p.restAfter(worked, time.Now())
 		p.rested.Add(int64(duration))
-		sleep(ctx, duration)
-		resumed = time.Now()
-	}
+		return duration
+	})
 }
 
 // pacedStorage rests while it transfers files.
@@ -76,20 +70,10 @@ type pacedStorage struct {
 
 func (s pacedStorage) save(ctx context.Context, cluster, file string, tags []string, produce func(context.Context, io.Writer) error) (uint64, error) {
 	return s.storage.save(ctx, cluster, file, tags, func(ctx context.Context, to io.Writer) error {
-		return produce(ctx, pacedWriter{to, s.pace.begin(ctx)})
+		return produce(ctx, pacing.Writer{To: to, Rest: s.pace.begin(ctx)})
 	})
 }
 
 func (s pacedStorage) dump(ctx context.Context, snapshotID, file string, to io.Writer) error {
-	return s.storage.dump(ctx, snapshotID, file, pacedWriter{to, s.pace.begin(ctx)})
-}
-
-type pacedWriter struct {
-	to   io.Writer
-	rest func()
-}
-
-func (w pacedWriter) Write(p []byte) (int, error) {
-	defer w.rest()
-	return w.to.Write(p)
+	return s.storage.dump(ctx, snapshotID, file, pacing.Writer{To: to, Rest: s.pace.begin(ctx)})
 }

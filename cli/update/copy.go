@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -22,6 +21,7 @@ import (
 // copyPlan describes the copy of a project, with the old images.
 type copyPlan struct {
 	original, project string
+	hostname          string // the label of this host
 	definitions       []restore.Definition
 	// sources has the original of each volume of the copy.
 	sources map[string]string
@@ -49,6 +49,13 @@ func (r *run) planCopy() (*copyPlan, error) {
 	if err := r.checkNamesAreFree(p.project); err != nil {
 		return nil, err
 	}
+
+	cells := r.history.Status.Cells
+	self := slices.IndexFunc(cells, func(c api.CellInfo) bool { return c.Self })
+	if self < 0 {
+		return nil, exit.Errorf(exit.Failed, "this host is missing from the cluster's status\n  See `colloid cells`.")
+	}
+	p.hostname = cmp.Or(cells[self].Labels["hostname"], cells[self].Hostname)
 
 	for _, key := range r.keys() {
 		if r.history.Stored[key].Schedule != "" {
@@ -120,7 +127,7 @@ func (r *run) copyOf(p *copyPlan, key string) (d restore.Definition, _ error) {
 	spec.Edit = workload.Edit{}
 	spec.Project, spec.ProjectSpelling = p.project, ""
 
-	r.confine(spec)
+	r.confine(spec, p.hostname)
 	p.isolate(spec, original, key, r.history.Stored)
 	p.emptyHostPaths(spec)
 	if err := p.copyVolumes(spec, original, key, r.history.Status); err != nil {
@@ -134,18 +141,17 @@ func (r *run) copyOf(p *copyPlan, key string) (d restore.Definition, _ error) {
 }
 
 // confine gives a copy one container on this host, which yields to all others.
-func (r *run) confine(spec *workload.Spec) {
+func (r *run) confine(spec *workload.Spec, hostname string) {
 	spec.ScaleTo(min(spec.Replicas, 1))
 	if spec.Job {
 		spec.ScaleTo(0) // the data already has its results
 	}
 
-	status := r.history.Status
-	self := status.Cells[slices.IndexFunc(status.Cells, func(c api.CellInfo) bool { return c.Self })]
-	spec.Constraints = []workload.Constraint{{Label: "hostname", Value: cmp.Or(self.Labels["hostname"], self.Hostname)}}
+	spec.Constraints = []workload.Constraint{{Label: "hostname", Value: hostname}}
 	spec.Avoid, spec.Container.Devices = nil, nil
 
-	// A limit could kill a migration that production would survive with the same limit and a warm cache.
+	// A limit could kill a migration that production would survive with the same limit and a warm cache. runnerd gives the copy
+	// all memory that the other workloads do not need.
 	spec.MemoryMiB, spec.Reserve, spec.Priority = 0, workload.Reservation{}, math.MinInt8
 	if !spec.Job {
 		spec.Update.AutoRollback, spec.Update.SkipsPorts = false, true
@@ -158,12 +164,7 @@ func seconds(d time.Duration) uint16 { return uint16(min(d, deadlineMax) / time.
 // isolate moves a copy into networks of its own, in which all names of the original lead to the copy.
 func (p *copyPlan) isolate(spec, original *workload.Spec, key string, project map[string]*workload.Spec) {
 	spec.DependsOn = nil
-	for _, d := range original.DependsOn {
-		if other := project[deploy.KeyOf(project, d.Name)]; other != nil && other.Schedule == "" {
-			d.Name, d.Outdated = p.rename(d.Name), 0
-			spec.DependsOn = append(spec.DependsOn, d)
-		}
-	}
+	p.addDependencies(spec, original, project)
 
 	spec.Ports = exposedPorts(original)
 	spec.Ingress, spec.VIPs, spec.ProxyProtocol, spec.Container.DNS = nil, nil, false, nil
@@ -186,6 +187,30 @@ func (p *copyPlan) isolate(spec, original *workload.Spec, key string, project ma
 		if !slices.Contains(spec.Aliases, alias) {
 			spec.Aliases = append(spec.Aliases, alias)
 		}
+	}
+}
+
+// addDependencies gives a copy the dependencies of a workload. A job does not run before the copy's update, so a service that follows
+// it has to wait for the job's database itself.
+func (p *copyPlan) addDependencies(spec, of *workload.Spec, project map[string]*workload.Spec) {
+	var jobs []*workload.Spec
+	for _, d := range of.DependsOn {
+		other := project[deploy.KeyOf(project, d.Name)]
+		d.Name, d.Outdated = p.rename(d.Name), 0
+		isListed := slices.ContainsFunc(spec.DependsOn, func(listed workload.Dependency) bool { return listed.Name == d.Name })
+		isCopied := other != nil && other.Schedule == ""
+		if !isCopied || isListed || len(spec.DependsOn) == workload.DependenciesMax {
+			continue
+		}
+
+		spec.DependsOn = append(spec.DependsOn, d)
+		if other.Job {
+			jobs = append(jobs, other)
+		}
+	}
+
+	for _, job := range jobs {
+		p.addDependencies(spec, job, project)
 	}
 }
 
@@ -249,31 +274,4 @@ func (p *copyPlan) copyVolumes(spec, original *workload.Spec, key string, status
 
 	p.sources[name] = source
 	return nil
-}
-
-// roomFactor is how many times its data a copy may need, because a migration can rewrite every table.
-const roomFactor = 3
-
-// checkRoom refuses a copy that could take the free space that production needs.
-func (r *run) checkRoom(p *copyPlan) error {
-	var neededMiB uint64
-	for source := range maps.Values(p.sources) {
-		neededMiB += roomFactor * plan.FindVolume(r.history.Status, source).Bytes >> 20
-	}
-
-	if freeMiB, isKnown := freeSpaceOf(r.history.Status); isKnown && freeMiB < neededMiB {
-		return exit.Errorf(exit.Failed, "a rehearsal of %s needs %d MiB of free space, but this host has %d MiB\n"+
-			"  Free some space, or run the command on another host.\n%s", r.Project, neededMiB, freeMiB, withoutRehearsal)
-	}
-	return nil
-}
-
-// freeSpaceOf returns the space that the answering host has for volumes, beyond its reserve.
-func freeSpaceOf(status *api.Status) (mebibytes uint64, isKnown bool) {
-	for _, cell := range status.Cells {
-		if cell.Self && cell.VolumeSpaceMiB != nil {
-			return uint64(*cell.VolumeSpaceMiB), true
-		}
-	}
-	return 0, false
 }

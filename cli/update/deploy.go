@@ -159,7 +159,7 @@ func (r *run) judgeDeploy(ctx context.Context, a *approval, deployErr error) err
 		return deployErr
 	}
 
-	r.app.Talk("%v", deployErr)
+	r.app.Talk("%s", exit.CauseOf(deployErr)) // its remedy would be wrong after a rollback
 	f := &failure{key: r.blame(a)}
 	if r.mayHaveChangedData(a) || r.rollBack(ctx, a) != nil {
 		r.Result, f.wayBack = resultFailed, a.Release

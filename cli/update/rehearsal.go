@@ -8,12 +8,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/deploy"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/logs"
 	"colloid.net/cli/plan"
 	"colloid.net/cli/restore"
 	"colloid.net/cli/volumes"
@@ -26,6 +26,10 @@ const (
 	cleanUpTimeout = 5 * time.Minute
 	// lookInterval is the pause between two looks at a copy.
 	lookInterval = 500 * time.Millisecond
+
+	// A failure shows so many log lines of each workload, and waits so long for all of them.
+	logLines   = 15
+	logTimeout = 30 * time.Second
 )
 
 // rehearsal is the life of one copy.
@@ -91,11 +95,34 @@ func (h *rehearsal) perform(ctx context.Context) (took time.Duration, err error)
 
 	h.app.Talk("watching %s for %v", h.project, h.Watch)
 	if err := h.judge(ctx); err != nil {
+		h.showLogs(ctx, err)
 		return 0, err
 	}
 
 	h.app.Talk("the rehearsal of %s has passed", h.Project)
 	return took, nil
+}
+
+// showLogs prints the last output of the copy's workload that a failure names, and of those with new images, which may be behind it.
+func (h *rehearsal) showLogs(ctx context.Context, err error) {
+	f, isOfImages := errors.AsType[*failure](err)
+	if !isOfImages {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, logTimeout)
+	defer cancel()
+
+	for _, key := range h.keys() {
+		if h.history.Stored[key].Schedule == "" && (key == f.key || h.isUpdated(key)) {
+			logs.ShowLastLines(ctx, h.app, h.keyOf(key), "", logLines)
+		}
+	}
+}
+
+// isUpdated reports whether a workload of production gets a new image.
+func (r *run) isUpdated(key string) bool {
+	return slices.ContainsFunc(r.Images, func(image Image) bool { return image.key(r.history) == key })
 }
 
 func (h *rehearsal) deployFlags() deploy.Flags {
@@ -112,7 +139,7 @@ func (h *rehearsal) start(ctx context.Context) error {
 		return err
 	}
 
-	h.app.Talk("%v", err)
+	h.app.Talk("%s", exit.CauseOf(err)) // the remedy concerns a copy that is about to be deleted
 	cause := exit.CauseOf(err)
 	if f := h.findFailure(); f != nil {
 		cause = f.cause
@@ -163,7 +190,7 @@ func (h *rehearsal) updateCopy(ctx context.Context) error {
 		return err
 	}
 
-	h.app.Talk("%v", err)
+	h.app.Talk("%s", exit.CauseOf(err))
 	if f := h.findFailure(); f != nil {
 		return f
 	}
@@ -190,6 +217,8 @@ func (h *rehearsal) findFailure() *failure {
 			waiting = &failure{key: key, cause: "the job " + name + " has not completed in time"}
 		case restartsOf(w) > 0 || w.State == api.WorkloadFailed:
 			return &failure{key: key, cause: name + " has exited"}
+		case w.State == api.WorkloadStalled && w.Serving > 0: // the old container stands in, and the new one is gone
+			return &failure{key: key, cause: name + " has exited, or has not become ready"}
 		case w.State != api.WorkloadOK || w.Ready == 0:
 			waiting = cmp.Or(waiting, &failure{key: key, cause: name + " has not become ready"})
 		}
@@ -202,40 +231,6 @@ func restartsOf(w *api.WorkloadStatus) (count int) {
 		count += instance.Restarts
 	}
 	return count
-}
-
-// guardRoom returns a context that ends when the host has a quarter of its free space left. stop returns the error for that.
-func (r *run) guardRoom(ctx context.Context) (guarded context.Context, stop func() error) {
-	guarded, cancel := context.WithCancel(ctx)
-	beforeMiB, _ := freeSpaceOf(r.history.Status)
-
-	var lack error
-	var guard sync.WaitGroup
-	guard.Go(func() {
-		_ = client.Poll(guarded, lookInterval, func() (isDone bool, _ error) { // it ends with the context
-			_ = r.app.With(func(s *client.Session) error { // the next look makes up for a failure
-				status, err := s.Status()
-				if err == nil {
-					freeMiB, isKnown := freeSpaceOf(status)
-					isDone = isKnown && freeMiB < beforeMiB/4
-				}
-				return err
-			})
-
-			if isDone {
-				lack = exit.Errorf(exit.Failed, "the rehearsal was ended, because this host was running out of free space\n"+
-					"  That says nothing about the new images. Free some space, or run the command on another host.")
-				cancel()
-			}
-			return isDone, nil
-		})
-	})
-
-	return guarded, func() error {
-		cancel()
-		guard.Wait()
-		return lack
-	}
 }
 
 // markFailedImages makes `up` keep out the images of a rehearsal that has failed. Nothing tells which of several is to blame.

@@ -4,10 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"colloid.net/cli/asroot"
@@ -16,6 +14,7 @@ import (
 	"colloid.net/cli/docker/hostsetup"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -148,8 +147,7 @@ func (r *run) update(ctx context.Context) error {
 		return err
 	}
 	if r.dryRun {
-		r.Result = resultOutdated
-		return nil
+		return r.endDryRun()
 	}
 
 	// A missing right says nothing about the images, so it ends the command before an attempt is recorded.
@@ -164,9 +162,32 @@ func (r *run) update(ctx context.Context) error {
 	return r.conclude(ctx, err)
 }
 
+// endDryRun says whether the update would need a grant, and refuses if no deploy key could get that.
+func (r *run) endDryRun() error {
+	isGranted, err := hostsetup.MayUpdate(r.app, r.registers.Operators(), r.specs(), !r.NoRehearsal)
+	if err != nil {
+		return err
+	}
+	if !isGranted {
+		r.app.Talk("warning: root on this host has no key that may update %s yet\n"+
+			"  Without --dry-run, the command grants that with your root key, or names the command for the machine that has that key.", r.Project)
+	}
+
+	r.Result = resultOutdated
+	return nil
+}
+
+// specs returns those of production's workloads.
+func (r *run) specs() (specs []*workload.Spec) {
+	for _, key := range r.keys() {
+		specs = append(specs, r.history.Stored[key])
+	}
+	return specs
+}
+
 // ensureRights lets this host's key update and rehearse the project, or else names the command that does.
 func (r *run) ensureRights(ctx context.Context) (err error) {
-	if err := hostsetup.GrantUpdates(ctx, r.app, slices.Collect(maps.Values(r.history.Stored)), !r.NoRehearsal); err != nil {
+	if err := hostsetup.GrantUpdates(ctx, r.app, r.registers.Operators(), r.specs(), !r.NoRehearsal); err != nil {
 		return err
 	}
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/cli/deploy"
+	"colloid.net/cli/restore"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -99,5 +100,73 @@ func TestRedirectsAreFollowedWithinTheProject(t *testing.T) {
 		if got := r.follow(from, to); got.key != want.key || got.port != want.port {
 			t.Errorf("%s leads to port %d of %q", location, got.port, got.key)
 		}
+	}
+}
+
+func TestCopiesShareTheFreeSpace(t *testing.T) {
+	copyOf := func(key, group string, volumes ...workload.Volume) restore.Definition {
+		return restore.Definition{Key: key, Spec: &workload.Spec{Group: group, Replication: workload.ReplicationSync, Volumes: volumes}}
+	}
+	p := &copyPlan{definitions: []restore.Definition{
+		copyOf("stateful.db", "large", workload.Volume{Name: "tables"}, workload.Volume{Name: "log"}),
+		copyOf("stateful.dump", "large", workload.Volume{Name: "tables"}),
+		copyOf("stateful.cache", "small", workload.Volume{Name: "cache", SizeMiB: 100}),
+		copyOf("stateful.files", "generous", workload.Volume{Name: "files", SizeMiB: 50000}),
+	}}
+	p.limitVolumes(map[string]uint64{"large-0": 736, "small-0": 36, "generous-0": 36}, 10000)
+
+	var sizes []uint32
+	for _, d := range p.definitions {
+		for _, v := range d.Spec.Volumes {
+			sizes = append(sizes, v.SizeMiB)
+		}
+	}
+	if want := []uint32{4000, 4000, 4000, 100, 1000}; !slices.Equal(sizes, want) {
+		t.Errorf("the sizes are %d, want %d", sizes, want)
+	}
+}
+
+func TestOnlyAServiceWithoutDataIsRolledBack(t *testing.T) {
+	for name, c := range map[string]struct {
+		spec    workload.Spec
+		hasData bool
+	}{
+		"nothing":            {workload.Spec{}, false},
+		"a read-only volume": {workload.Spec{Volumes: []workload.Volume{{Name: "data", ReadOnly: true}}}, false},
+		"a volume":           {workload.Spec{Volumes: []workload.Volume{{Name: "data"}}}, true},
+		"a host path":        {workload.Spec{HostMounts: []workload.HostMount{{Path: "/srv/scans", Target: "/scans"}}}, true},
+		"a job":              {workload.Spec{Job: true}, true},
+	} {
+		r := &run{history: &deploy.History{Stored: map[string]*workload.Spec{"spread.app": &c.spec}}}
+		if got := r.mayHaveChangedData(&approval{Images: []Image{{Workload: "app"}}}); got != c.hasData {
+			t.Errorf("with %s, it may have changed data: %t", name, got)
+		}
+	}
+}
+
+func TestCopyWritesNothingOfProduction(t *testing.T) {
+	original := &workload.Spec{
+		Group: "shop-data", Volumes: []workload.Volume{{Name: "shop-data"}},
+		HostMounts: []workload.HostMount{{Path: "/srv/scans", Target: "/scans"}},
+	}
+	p := &copyPlan{original: "shop", project: "shop-rehearsal", sources: map[string]string{}}
+
+	spec := new(*original)
+	p.emptyHostPaths(spec)
+	err := p.copyVolumes(spec, original, "stateful.shop-db", &api.Status{Volumes: []api.VolumeStatus{{Name: "shop-data-0"}}})
+	if err != nil || len(spec.HostMounts) > 0 || p.sources["shop-rehearsal-data-0"] != "shop-data-0" {
+		t.Errorf("the copy has the paths %v and the volumes %v: %v", spec.HostMounts, p.sources, err)
+	}
+}
+
+func TestCopyWaitsForTheDatabaseOfItsMigration(t *testing.T) {
+	after := func(name string) []workload.Dependency { return []workload.Dependency{{Name: name}} }
+	app := &workload.Spec{DependsOn: after("shop-migrate")}
+	project := map[string]*workload.Spec{"job.shop-migrate": {Job: true, DependsOn: after("shop-db")}, "stateful.shop-db": {}}
+
+	var spec workload.Spec
+	(&copyPlan{original: "shop", project: "shop-rehearsal"}).addDependencies(&spec, app, project)
+	if want := slices.Concat(after("shop-rehearsal-migrate"), after("shop-rehearsal-db")); !slices.Equal(spec.DependsOn, want) {
+		t.Errorf("it depends on %v", spec.DependsOn)
 	}
 }

@@ -304,8 +304,7 @@ func (h *rehearsal) judge(ctx context.Context) error {
 	// A service that keeps its image may have exited while its database was away.
 	excused := map[string]int{}
 	for _, key := range h.keys() {
-		isUpdated := slices.ContainsFunc(h.Images, func(image Image) bool { return image.key(h.history) == key })
-		if w := client.FindWorkload(status, h.keyOf(key)); w != nil && !isUpdated {
+		if w := client.FindWorkload(status, h.keyOf(key)); w != nil && !h.isUpdated(key) {
 			excused[key] = restartsOf(w)
 		}
 	}

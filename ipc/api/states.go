@@ -47,7 +47,7 @@ const (
 	WorkloadConflict     WorkloadState = "conflict"
 	WorkloadInvalid      WorkloadState = "invalid"
 	WorkloadUnknown      WorkloadState = "unknown"      // a cell does not answer; only the console uses it
-	WorkloadRouteFailed  WorkloadState = "route-failed" // shown instead of ok while a route does not work; see ShownState
+	WorkloadRouteFailed  WorkloadState = "route-failed" // shown instead of ok while a route or a port does not work; see ShownState
 )
 
 // ShownState returns the state and reason to show to an operator. State leaves the routes out, because commands that
@@ -55,6 +55,11 @@ const (
 func (w *WorkloadStatus) ShownState() (WorkloadState, string) {
 	if w.State == WorkloadOK && w.RouteProblem != "" {
 		return WorkloadRouteFailed, w.RouteProblem
+	}
+
+	// The release has yet to fail, but its visitors get errors already.
+	if check := w.PortCheck; w.State == WorkloadOK && check != nil && check.State == PortsPending && check.Failure != "" {
+		return WorkloadRouteFailed, check.Failure
 	}
 	return w.State, w.Reason
 }

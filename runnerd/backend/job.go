@@ -82,6 +82,10 @@ func (j *Job) Run(ctx context.Context) (shim.Started, error) {
 		}
 	}
 
+	if j.Spec.IsRehearsal && j.Limits.MemoryMiB == 0 {
+		j.Groups.LimitToSpare(j.Group)
+	}
+
 	started, err := j.launch(ctx, binary)
 	j.closeExtra()
 	if err != nil {

@@ -29,12 +29,7 @@ func (m *Manager) HostMemory() HostMemory {
 		return HostMemory{Stall: pressure.Read(filepath.Join(m.parent, "memory.pressure"))}
 	}
 
-	instances, _ := number(filepath.Join(m.parent, "memory.current"))
-	for _, cache := range []string{"active_file", "inactive_file", "slab_reclaimable"} {
-		bytes, _ := counter(filepath.Join(m.parent, "memory.stat"), cache)
-		instances -= min(bytes, instances)
-	}
-
+	instances := neededMemory(m.parent, false)
 	used := procfs.UsedMemory()
 	others := used - min(instances, used)
 	return HostMemory{TotalMiB: procfs.MemoryMiB(), OthersMiB: uint32(others >> 20), Stall: pressure.Read(pressure.Memory)}

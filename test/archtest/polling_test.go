@@ -11,7 +11,7 @@ import (
 var pollers = map[string]string{
 	"cli/provision/reboot.go":          "waits for DNS, for a host to boot, and for all hosts to agree",
 	"cli/provision/visitor/visitor.go": "requests a site at intervals",
-	"cli/update/rehearsal.go":          "watches the free space, which causes no event",
+	"cli/update/room.go":               "watches the free space, which causes no event",
 	"cli/update/verdict.go":            "requests pages at intervals, and watches a copy for a fixed time",
 	"cli/cluster/connect.go":           "the daemon exits, and the session is busy with the request to leave",
 	"cli/cluster/status.go":            "a display that refreshes",

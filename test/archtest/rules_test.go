@@ -15,7 +15,7 @@ var layers = [][]string{
 	{"internal/cmdline", "internal/movejournal", "internal/sizetext", "internal/timetext", "internal/idle", "internal/ballast", "internal/lazy"},
 	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh"},
 	{"internal/background", "internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare", "internal/ratelog"},
-	{"internal/audit", "internal/service", "internal/machineid", "internal/pressure"},
+	{"internal/audit", "internal/service", "internal/machineid", "internal/pressure", "internal/pacing"},
 	{"internal/policyfile"},
 	{"internal/hostnet/nft", "internal/hostnet/sysctl", "ipc/bpfpb", "ipc/gwpb", "ipc/vippool", "ipc/clusternet"},
 	{"internal/hostnet/dnat", "internal/hostnet", "internal/hostnet/firewalls"},

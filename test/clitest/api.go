@@ -56,6 +56,8 @@ func (c *Cluster) answer(host string, code api.Code, payload []byte) ([]byte, er
 	case api.CodeNotePull:
 		c.Runnerd.notePull(string(payload[1:]), api.PullOutcome(payload[0]))
 		return nil, nil
+	case api.CodeNoteUpdate:
+		return nil, nil
 	case api.CodeDigestKey:
 		return reply(c, host, "digest key", DigestKey(string(payload)))
 	case api.CodeEnvironment:

@@ -7,7 +7,10 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
+	"colloid.net/internal/pacing"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/filereplica"
 	"colloid.net/volumed/volume"
@@ -67,10 +70,19 @@ func (o *Original) Footprint() (size, inodes int64) {
 	return int64(min(o.Summary.Bytes, SizeMax)), int64(min(o.Summary.Files, filesMax))
 }
 
+// paced slows the copy of a rehearsal like a scheduled backup, because the original is in use and nobody is waiting.
+func (o *Original) paced(ctx context.Context, w io.Writer) io.Writer {
+	if !workload.IsNameOfRehearsal(o.request.Project) {
+		return w
+	}
+	return pacing.Writer{To: w, Rest: pacing.Begin(ctx, func(worked time.Duration) time.Duration { return 2 * worked })}
+}
+
 // Unpack writes the files to the new directory tree, and leaves reserve bytes free. r gets the progress and the notes.
 func (o *Original) Unpack(ctx context.Context, tree string, r *filereplica.Replica, reserve int64) error {
 	var omitted string
 	dropped, err := UnpackExport(tree, r, reserve, func(w io.Writer) error {
+		w = o.paced(ctx, w)
 		last, err := o.call(ctx, volumepb.Operation_OPERATION_EXPORT, func(piece *volumepb.Reply) error {
 			_, err := w.Write(piece.Data)
 			return err

@@ -14,61 +14,95 @@ import (
 )
 
 // GrantUpdates lets root's key, or else the link's, update one project and, if asked to, rehearse that. It creates the link's key if
-// root has none.
-func GrantUpdates(ctx context.Context, a *client.App, specs []*workload.Spec, rehearses bool) error {
-	var roster []trust.Operator
-	err := a.With(func(s *client.Session) error {
-		registers, err := s.ReadAll()
-		if err == nil {
-			roster = registers.Operators()
-		}
-		return err
-	})
-	if err != nil || len(roster) == 0 {
+// root has none. The roster is empty without signed changes.
+func GrantUpdates(ctx context.Context, a *client.App, roster []trust.Operator, specs []*workload.Spec, rehearses bool) error {
+	isGranted, err := MayUpdate(a, roster, specs, rehearses)
+	if err != nil || isGranted {
 		return err
 	}
 
-	current, err := entryOfRoot(ctx, a, roster)
-	if err != nil || current.Role == trust.RoleAdmin {
+	key, err := keyOfRoot(ctx, a)
+	if err != nil {
+		return exit.Wrap("create a key for this host", err)
+	}
+	wanted, err := withUpdates(entryOf(key, roster), specs, rehearses)
+	if err != nil {
 		return err
 	}
 
-	project := specs[0].Project
-	wanted, err := widened(current, specs)
-	if err != nil || project == "" {
-		return exit.Errorf(exit.Failed, "only an admin may deploy these workloads, and root's key on this host is no admin's\n"+
-			"  Create a key with `sudo colloid trust operator keygen`, and have it added with `colloid trust add NAME KEY --role admin`.")
-	}
-	if rehearses {
-		wanted.Rehearses = with(wanted.Rehearses, project)
+	project, command := specs[0].Project, addCommand(wanted)
+	if err := grantAsRootOrCaller(ctx, a, command); err != nil {
+		return exit.Errorf(exit.Failed, "the key %s cannot update %s yet: %s\n"+
+			"  On the machine where you ran init, run `%s`. Then repeat this command.",
+			wanted.Name, project, exit.CauseOf(err), cmdline.Format("colloid %s", command))
 	}
 
-	command := addCommand(wanted)
-	if slices.Equal(command, addCommand(current)) {
-		return nil
+	a.Talk("the key %s may now update %s", wanted.Name, project)
+	return nil
+}
+
+// grantAsRootOrCaller runs a command that needs the root key. After `colloid init localhost`, that key is often in the account
+// that has called sudo.
+func grantAsRootOrCaller(ctx context.Context, a *client.App, command []string) error {
+	err := RunQuietly(ctx, a, command)
+	caller := a.Variable("SUDO_USER")
+	hasCaller := caller != "" && caller != "root"
+	if err == nil || !hasCaller || !hasSystemCell(a) {
+		return err
 	}
-	if err := RunQuietly(ctx, a, command); err != nil {
-		err = exit.Wrap("the key "+wanted.Name+" cannot update "+project+" yet", err)
-		return exit.WithLine(err, "  On the machine where you ran init, run `"+cmdline.Format("colloid %s", command)+"`. Then repeat this command.")
+
+	// The caller's current context may name another cluster.
+	if _, callerErr := a.AsRoot().CLIAs(ctx, caller, nil, append(slices.Clip(command), "--context", client.LocalContext)...); callerErr != nil {
+		return err
 	}
 	return nil
 }
 
-// entryOfRoot returns the roster's entry for the key with which root signs, or else a new one without any rights.
-func entryOfRoot(ctx context.Context, a *client.App, roster []trust.Operator) (trust.Operator, error) {
-	key, err := keyOfRoot(ctx, a)
-	if err != nil {
-		return trust.Operator{}, exit.Wrap("create a key for this host", err)
+// MayUpdate reports whether GrantUpdates has nothing to do. It changes nothing, and fails if no grant would be enough.
+func MayUpdate(a *client.App, roster []trust.Operator, specs []*workload.Spec, rehearses bool) (bool, error) {
+	if len(roster) == 0 {
+		return true, nil
 	}
 
+	var key trust.Key
+	if private, err := client.OperatorKey(a); err == nil {
+		key = trust.PublicKey(private)
+	}
+
+	current := entryOf(key, roster)
+	if current.Role == trust.RoleAdmin {
+		return true, nil
+	}
+
+	wanted, err := withUpdates(current, specs, rehearses)
+	return err == nil && slices.Equal(addCommand(wanted), addCommand(current)), err
+}
+
+// withUpdates returns a deploy key with the further rights for the updates of one project.
+func withUpdates(o trust.Operator, specs []*workload.Spec, rehearses bool) (trust.Operator, error) {
+	project := specs[0].Project
+	wanted, err := widened(o, specs)
+	if err != nil || project == "" {
+		return o, exit.Errorf(exit.Failed, "only an admin may deploy these workloads, and root's key on this host is no admin's\n"+
+			"  Create a key with `sudo colloid trust operator keygen`, and have it added with `colloid trust add NAME KEY --role admin`.")
+	}
+
+	if rehearses {
+		wanted.Rehearses = with(wanted.Rehearses, project)
+	}
+	return wanted, nil
+}
+
+// entryOf returns the roster's entry for a key, or else a new one without any rights.
+func entryOf(key trust.Key, roster []trust.Operator) trust.Operator {
 	if at := slices.IndexFunc(roster, func(o trust.Operator) bool { return o.Key == key }); at >= 0 {
-		return roster[at], nil
+		return roster[at]
 	}
 
 	// With the name of another entry, the command would replace that one's key.
 	host, _ := os.Hostname() // the rest is a name too
 	name := compose.NativeName("updates-" + key.String()[:8] + "-" + host)
-	return trust.Operator{Name: name[:min(len(name), 48)], Key: key, Role: trust.RoleDeploy}, nil
+	return trust.Operator{Name: name[:min(len(name), 48)], Key: key, Role: trust.RoleDeploy}
 }
 
 func keyOfRoot(ctx context.Context, a *client.App) (trust.Key, error) {

@@ -33,7 +33,7 @@ export function project(name, tab = 'summary') {
 
 function summary(p) {
   const hasRoute = store.status.ingress?.routes?.some(route => route.project === p.name);
-  return [hasRoute && trafficCharts(p.name), services(p), volumes(p), hasRoute && outages(p)];
+  return [hasRoute && trafficCharts(p.name), services(p), volumes(p), updates(p), hasRoute && outages(p)];
 }
 
 function services(p) {
@@ -67,6 +67,19 @@ function volumes(p) {
     ['Lost if the host fails', f.atRisk],
     ['Last backup', v => backupAge(v.last_backup)],
     ['Size', v => f.bytes(v.bytes), {class: 'number'}],
+  ]));
+}
+
+function updates(p) {
+  const note = store.status.updates?.find(note => note.project === p.name);
+  const result = ({problem}) => problem
+    ? [ui.badge('failed', problem.way_back ? 'failed in production' : 'kept the old images'), ui.note(problem.text)]
+    : ui.badge('ok', 'no problem');
+
+  return Boolean(note) && ui.card('Updates', ui.table('updates', [note], [
+    ['Schedule', note => note.nightly ? 'Every night' : 'By hand'],
+    ['Last check', note => h('time', ui.mono(f.dateTime(note.checked)), ' ', ui.muted(f.ago(note.checked)))],
+    ['Result', result, {class: 'text'}],
   ]));
 }
 
