@@ -160,7 +160,7 @@ func TestMovedServerIsSetUpAgainWhereverTheKeysAre(t *testing.T) {
 		h.t.Log(said)
 		expectRootsJobs(h)
 
-		for _, remedy := range regexp.MustCompile("where you ran init, run `(.*)`").FindAllStringSubmatch(said, -1) {
+		for _, remedy := range regexp.MustCompile("where you ran init, run `(.*?)`").FindAllStringSubmatch(said, -1) {
 			h.shell(remedy[1])
 		}
 		h.shell("colloid trust rm mover")
