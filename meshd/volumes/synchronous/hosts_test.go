@@ -197,13 +197,18 @@ func TestARepeatedPromotionIsNotRefusedOnceItHasWorked(t *testing.T) {
 	c.promote()
 
 	generation := c.command.Generation
-	for _, recovered := range []*blockpb.Status{c.status(1, 0, 1), c.status(1, 1, 1)} {
+	elected := c.status(1, 1, 1)
+	elected.Leading = false // it has yet to apply its log
+	for _, recovered := range []*blockpb.Status{c.status(1, 0, 1), elected, c.status(1, 1, 1)} {
 		c.wait(time.Second)
 		recovered.Generation = generation
 		c.c.HelperStatus(recovered)
-	}
+		if !recovered.HasLeader {
+			continue
+		}
 
-	if response := c.promote(); response.Text != "" {
-		t.Errorf("the request was refused: %s", response.Text)
+		if response := c.promote(); response.Text != "" {
+			t.Errorf("the request was refused: %s", response.Text)
+		}
 	}
 }

@@ -98,6 +98,8 @@ func (g *group) promote(epoch uint64) error {
 		return fmt.Errorf("this host has no complete copy of volume %s", g.name)
 	case g.unattended != 0:
 		g.promotedIn = epoch // a handover loses no flush
+	case g.local.HasLeader && g.askedIn == epoch:
+		// An earlier request has made this replica the leader, and it has yet to apply its log.
 	case g.local.HasLeader:
 		return fmt.Errorf("volume %s still has a leader, so there is nothing to force", g.name)
 	case g.hasMajority() && !g.isBehind(g.local):
@@ -106,6 +108,7 @@ func (g *group) promote(epoch uint64) error {
 		g.triage.forceRecovery()
 	}
 
+	g.askedIn = epoch
 	g.wake(0)
 	return nil
 }
