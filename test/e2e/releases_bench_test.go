@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -16,11 +15,16 @@ import (
 // TestBenchmarkReleases prints the times of the commands that Docker lacks, on one host, with little data and with 1 GiB.
 func TestBenchmarkReleases(t *testing.T) {
 	testenv.Suite(t, "bench-releases")
-	s := startUpdatedShop(t, cluster.Options{Helpers: []string{"consoled"}})
-	data := filepath.Join(s.cell.Directory, "mountd/groups/shop-data-0/live/shop-data")
+	if !inPrivateMounts(t) {
+		return
+	}
 
-	for _, mib := range []int{1, 1024} {
-		s.check(shellIn(data, fmt.Sprintf("head -c %dM /dev/urandom >large; sync -f .", mib)))
+	options := cluster.Options{Helpers: []string{"consoled"}, PolicyLines: "exec *\n"}
+	options.AllowSyncVolumes()
+	s := startUpdatedShop(t, options)
+
+	for round, mib := range []int{1, 1024} {
+		s.run(s.cell, 0, "exec", "shop-app", "dd", "if=/dev/urandom", "of=/data/large", "bs=1M", fmt.Sprint("count=", mib), "conv=fsync")
 		timed := func(name string, work func()) {
 			began := time.Now()
 			work()
@@ -35,7 +39,7 @@ func TestBenchmarkReleases(t *testing.T) {
 
 		s.must("/order/late")
 		timed("rollback_with_data", func() {
-			s.run(s.cell, 0, "rollback", "shop", "--with-data", "--yes")
+			s.run(s.cell, 0, "rollback", "shop", fmt.Sprint(1+2*round), "--with-data", "--yes")
 			s.expect("/orders", "first")
 		})
 		s.expect("/", "first")
