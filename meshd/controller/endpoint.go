@@ -14,6 +14,6 @@ type Endpoint struct {
 	Spec *workload.Spec
 	// Ousted is set if another instance has taken over its volumes, so that no client may reach it.
 	Ousted bool
-	// Superseded is set if it is stopping, and a later revision has had its clients. They must not return to it.
+	// Superseded is set if it stands by or is stopping, and a later revision has had its clients.
 	Superseded bool
 }

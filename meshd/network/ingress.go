@@ -126,6 +126,9 @@ func (c *Controller) edgeEndpoints(name string, spec *workload.Spec, port uint16
 			State: endpointStates[rankOf(i.State, health)], Replica: fmt.Sprint(i.Slot), Restarts: i.Restarts,
 			Stopping: i.State == schema.EndpointStopping, Suspected: health == suspected,
 		}
+		if e.Suspected && i.Superseded {
+			e.State = api.EndpointPending // an edge would prefer a draining instance to the suspected successor beside it
+		}
 		if spec.EveryCell {
 			e.Replica = e.Cell
 		}

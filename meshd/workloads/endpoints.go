@@ -85,7 +85,10 @@ func (r *record) noteServing() {
 // isSuperseded returns the value of controller.Endpoint.Superseded.
 func (v *workloadView) isSuperseded(on wire.CellID, instance *schema.EndpointInstance) bool {
 	at, _ := v.searchRecord(on, instance.Slot)
-	return instance.State == schema.EndpointStopping && instance.Generation < v.records[at].served
+	if instance.State == schema.EndpointStopping {
+		return instance.Generation < v.records[at].served
+	}
+	return instance.State == schema.EndpointReady && v.standsBy(on, instance)
 }
 
 // record returns a replica's record on a cell, creating it if necessary.

@@ -33,6 +33,12 @@ var switchMutants = []mutant{
 		suite: suite{"test/sim", "TestSwitch_StopDuringAProbationLeavesTheOldVersionWithoutClients"},
 	},
 	{
+		name:  "switch-is-undone-by-a-suspicion",
+		file:  "meshd/network/ingress.go",
+		edits: []edit{{"if e.Suspected && i.Superseded {", "if e.Suspected && i.Ousted {"}},
+		suite: suite{"test/sim", "TestSwitch_EdgeGetsNoStandbyOnASuspectedHost"},
+	},
+	{
 		name:  "second-update-stops-the-serving-container",
 		file:  "meshd/workloads/decide/probation.go",
 		edits: []edit{{" && !p.keepsTraffic(r, x)", ""}},

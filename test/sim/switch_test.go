@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -166,6 +167,43 @@ func TestSwitch_StopDuringAProbationLeavesTheOldVersionWithoutClients(t *testing
 		if !home.HasProcess(switchKey) {
 			t.Fatal("the old version has not lingered")
 		}
+	}
+}
+
+func TestSwitch_EdgeGetsNoStandbyOnASuspectedHost(t *testing.T) {
+	t.Parallel()
+	routed := func(w *workload.Spec) {
+		w.Ports = []workload.Port{{Container: 80}}
+		w.Ingress = []workload.Ingress{{Host: "a.test", Port: 80}}
+	}
+	s := newSwitchSite(t, 1, 3, Machine{}, routed)
+	s.update(1, 8*time.Second, routed)
+
+	home, edge := s.hostOf(switchKey), s.nodes[0]
+	if edge == home {
+		edge = s.nodes[1]
+	}
+	home.PowerOff()
+
+	var states []string
+	report, _ := json.Marshal(api.EdgeReport{Edge: api.Edge{Up: true, HTTP: []string{"[::]:80"}}})
+	for range 50 {
+		edge.Command(cell.Request{Code: api.CodeEdgeSync, Payload: report}, func(r cell.Response) {
+			var config api.EdgeConfig
+			if json.Unmarshal(r.Payload, &config) != nil || len(config.Routes) == 0 {
+				return
+			}
+			for _, e := range config.Routes[0].Endpoints {
+				if e.Suspected {
+					states = append(states, e.State)
+				}
+			}
+		})
+		s.pass(100 * time.Millisecond)
+	}
+
+	if !slices.Contains(states, api.EndpointEjected) || slices.Contains(states, api.EndpointDraining) {
+		t.Errorf("the instances on the suspected host have had the states %q", states)
 	}
 }
 
