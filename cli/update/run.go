@@ -170,7 +170,7 @@ func (r *run) endDryRun() error {
 	}
 	if !isGranted {
 		r.app.Talk("warning: root on this host has no key that may update %s yet\n"+
-			"  Without --dry-run, the command grants that with your root key, or names the command for the machine that has that key.", r.Project)
+			"  Without --dry-run, the command grants that, or names the command that does.", r.Project)
 	}
 
 	r.Result = resultOutdated

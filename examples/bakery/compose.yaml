@@ -2,7 +2,7 @@
 name: bakery
 
 x-application: &application
-  image: localhost/bakery:${VERSION:-1}
+  image: ${REGISTRY:-localhost}/bakery:${VERSION:-1}
   environment:
     DATABASE_URL: postgres://postgres:${DB_PASSWORD:?choose a database password}@db/postgres
 

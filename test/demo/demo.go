@@ -1,6 +1,6 @@
 // Package demo shows Colloid on one machine. It takes the Compose project examples/bakery through an update, a power cut, a
-// bad migration and a rollback, and measures what a visitor sees. A machine that cannot run the bakery gets a simpler tour.
-// The demo can also rehearse a user's own project.
+// bad migration with and without a rehearsal, and a rollback, and measures what a visitor sees. A machine that cannot run the
+// bakery gets a simpler tour. The demo can also rehearse a user's own project.
 package demo
 
 import (

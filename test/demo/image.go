@@ -22,7 +22,7 @@ import (
 	"colloid.net/internal/testenv"
 )
 
-// image describes an image with one layer. The demo writes its images itself, so that it needs no builder or registry.
+// image describes an image with one layer. The demo writes its images itself, so that it needs no builder.
 type image struct {
 	name        string // names under localhost are never pulled
 	config      v1.Config
@@ -32,18 +32,7 @@ type image struct {
 
 // write saves the image in the format of `docker save`.
 func (i image) write(path string) error {
-	layer, err := i.layer()
-	if err != nil {
-		return fmt.Errorf("build %s: %w", i.name, err)
-	}
-
-	file := &v1.ConfigFile{OS: "linux", Architecture: runtime.GOARCH, Config: i.config, RootFS: v1.RootFS{Type: "layers"}}
-	base, err := mutate.ConfigFile(empty.Image, file)
-	if err != nil {
-		return fmt.Errorf("build %s: %w", i.name, err)
-	}
-
-	complete, err := mutate.AppendLayers(base, static.NewLayer(layer, types.DockerUncompressedLayer))
+	complete, err := i.build()
 	if err != nil {
 		return fmt.Errorf("build %s: %w", i.name, err)
 	}
@@ -54,6 +43,20 @@ func (i image) write(path string) error {
 	}
 
 	return tarball.WriteToFile(path, tag, complete)
+}
+
+func (i image) build() (v1.Image, error) {
+	layer, err := i.layer()
+	if err != nil {
+		return nil, err
+	}
+
+	file := &v1.ConfigFile{OS: "linux", Architecture: runtime.GOARCH, Config: i.config, RootFS: v1.RootFS{Type: "layers"}}
+	base, err := mutate.ConfigFile(empty.Image, file)
+	if err != nil {
+		return nil, err
+	}
+	return mutate.AppendLayers(base, static.NewLayer(layer, types.DockerUncompressedLayer))
 }
 
 func (i image) layer() ([]byte, error) {
@@ -90,6 +93,9 @@ func writeHelloImage(program, path string) error {
 	}.write(path)
 }
 
+// bakeryTag is the tag that each version of the bakery gets in turn.
+const bakeryTag = "stable"
+
 // bakeryImages returns the three versions that examples/bakery/Dockerfile would build.
 func bakeryImages(program string) ([]image, error) {
 	binary, err := os.ReadFile(program)
@@ -100,7 +106,7 @@ func bakeryImages(program string) ([]image, error) {
 	var images []image
 	for _, version := range []string{"1", "2", "3"} {
 		images = append(images, image{
-			name:   "localhost/bakery:" + version,
+			name:   "bakery:" + bakeryTag,
 			config: v1.Config{Entrypoint: []string{"/bakery"}, Env: []string{"VERSION=" + version}, User: "65534"},
 			files:  map[string]string{"bakery": string(binary)},
 		})

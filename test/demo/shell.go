@@ -33,6 +33,13 @@ var longDigest = regexp.MustCompile(`\b([0-9a-f]{12})[0-9a-f]{52}\b`)
 type shell struct {
 	cluster   *cluster.Cluster
 	directory string
+	isOnHost  bool
+}
+
+// onHost returns a shell of root on the first host that runs.
+func (s shell) onHost() shell {
+	s.isOnHost = true
+	return s
 }
 
 // colloid prints and runs a command that must exit with the given status. It shows the command's results and errors, but
@@ -42,14 +49,21 @@ func (s shell) colloid(ctx context.Context, wantExit int, arguments ...string) e
 	defer cancel()
 
 	var output, messages strings.Builder
-	command := s.cluster.Running()[0].CLI(ctx, arguments...)
+	cell := s.cluster.Running()[0]
+	command := cell.CLI(ctx, arguments...)
 	command.Dir = s.directory
 	command.Stdout = &output
 	command.Stderr = &messages
 
+	run := command.Run
+	if s.isOnHost {
+		command.Env = append(command.Env, "COLLOID_DIR="+s.cluster.ConfigDirectory(slices.Index(s.cluster.Cells, cell)))
+		run = func() error { return cell.Do(command.Run) }
+	}
+
 	prompt("colloid", arguments...)
 	stopClock := showClock()
-	err := command.Run()
+	err := run()
 	stopClock()
 	if command.ProcessState == nil {
 		return err

@@ -26,10 +26,12 @@ const exitReleaseFailed = 3
 
 // story takes examples/bakery through its steps.
 type story struct {
-	cluster *cluster.Cluster
-	shell   shell
-	bakery  bakery
-	visitor *visitor
+	cluster  *cluster.Cluster
+	shell    shell
+	bakery   bakery
+	visitor  *visitor
+	registry *registry
+	images   []image // the bakery's versions
 }
 
 // step is an event in the story that the visitor lives through.
@@ -46,7 +48,8 @@ func (s *story) steps() []step {
 	return []step{
 		{name: "Update", title: "Update the shop to version 2", play: s.update, placesOrders: true},
 		{name: "Power cut", title: "Cut the power of the database's host", play: s.cutPower, placesOrders: true},
-		{name: "Bad migration", title: "Deploy version 3, whose migration destroys the orders", play: s.breakData, losesOrders: true},
+		{name: "Rehearsal", title: "Try version 3, whose migration destroys the orders, on a copy", play: s.rehearseUpdate, placesOrders: true},
+		{name: "Bad migration", title: "Deploy version 3 all the same", play: s.breakData, losesOrders: true},
 		{name: "Rollback", title: "Roll back the code and the data", play: s.rollBack},
 	}
 }
@@ -75,14 +78,18 @@ func startEdges(ctx context.Context, options cluster.Options, hosts int) (*clust
 
 // runStory plays the story on a new cluster.
 func runStory(ctx context.Context, options Options) error {
-	fmt.Printf("Starting %s on this machine, with Colloid's default settings. The demo takes about 90 s.\n", options.describeHosts())
+	fmt.Printf("Starting %s on this machine, with Colloid's default settings. The demo takes about two minutes.\n", options.describeHosts())
+
+	images := new(registry)
+	defer images.close()
+	options.Cluster.Prepare = images.start
 
 	c, err := startEdges(ctx, options.Cluster, options.Hosts)
 	if err != nil {
 		return err
 	}
 
-	s := &story{cluster: c, shell: shell{cluster: c, directory: filepath.Join(c.Directory, "bakery")}}
+	s := &story{cluster: c, registry: images, shell: shell{cluster: c, directory: filepath.Join(c.Directory, "bakery")}}
 	if err := s.deploy(ctx, options.Cluster.Binaries); err != nil {
 		s.shell.diagnose(ctx)
 		return errors.Join(fmt.Errorf("start the bakery: %w", err), c.Close())
@@ -134,17 +141,20 @@ func (s *story) copyProject() error {
 		return err
 	}
 
-	variables := fmt.Appendf(nil, "DB_PASSWORD=%s\nPOSTGRES_IMAGE=%s\n", rand.Text(), postgresImageName)
+	variables := fmt.Appendf(nil, "DB_PASSWORD=%s\nPOSTGRES_IMAGE=%s\nREGISTRY=%s\nVERSION=%s\n", rand.Text(), postgresImageName, s.registry.host, bakeryTag)
 	return errors.Join(
 		os.WriteFile(filepath.Join(s.shell.directory, "compose.yaml"), file, 0o600),
 		os.WriteFile(filepath.Join(s.shell.directory, ".env"), variables, 0o600),
 	)
 }
 
-// loadImages sends the images to one cell, from which the others fetch them.
-func (s *story) loadImages(ctx context.Context, binaries string) error {
-	images, err := bakeryImages(filepath.Join(binaries, "bakery"))
+// loadImages publishes the bakery's first version. It sends the database's image to one cell, from which the others fetch it.
+func (s *story) loadImages(ctx context.Context, binaries string) (err error) {
+	s.images, err = bakeryImages(filepath.Join(binaries, "bakery"))
 	if err != nil {
+		return err
+	}
+	if err := s.registry.publish(ctx, s.images[0]); err != nil {
 		return err
 	}
 
@@ -155,17 +165,12 @@ func (s *story) loadImages(ctx context.Context, binaries string) error {
 
 	archive := filepath.Join(s.cluster.Directory, "image.tar")
 	defer os.Remove(archive)
-
-	for _, i := range append(images, database) {
-		if err := i.write(archive); err != nil {
-			return err
-		}
-		if _, err := s.cluster.Cells[0].Command(ctx, "images", "load", archive); err != nil {
-			return err
-		}
+	if err := database.write(archive); err != nil {
+		return err
 	}
 
-	return nil
+	_, err = s.cluster.Cells[0].Command(ctx, "images", "load", archive)
+	return err
 }
 
 // play runs the steps on the deployed bakery, and prints the table.
@@ -244,7 +249,10 @@ func (s step) judge(m measurement) error {
 }
 
 func (s *story) update(ctx context.Context) error {
-	if err := s.shell.colloid(ctx, 0, "up", "--set", "VERSION=2", "--wait"); err != nil {
+	if err := s.registry.publish(ctx, s.images[1]); err != nil {
+		return err
+	}
+	if err := s.shell.colloid(ctx, 0, "up", "--pull", "always", "--wait"); err != nil {
 		return err
 	}
 	return s.bakery.checkVersion(ctx, 2)
@@ -295,9 +303,22 @@ func (s *story) cutPower(ctx context.Context) error {
 	return nil
 }
 
+func (s *story) rehearseUpdate(ctx context.Context) error {
+	if err := s.registry.publish(ctx, s.images[2]); err != nil {
+		return err
+	}
+	if err := awaitHealth(ctx, s.cluster); err != nil {
+		return err
+	}
+	if err := s.shell.onHost().colloid(ctx, exitReleaseFailed, "update", "bakery"); err != nil {
+		return err
+	}
+	return s.bakery.checkVersion(ctx, 2)
+}
+
 func (s *story) breakData(ctx context.Context) error {
 	narrate("The visitor now only reads, because a rollback would discard newer orders.")
-	return s.shell.colloid(ctx, exitReleaseFailed, "up", "--set", "VERSION=3", "--wait")
+	return s.shell.colloid(ctx, exitReleaseFailed, "up", "--pull", "always", "--accept", "failed-image=migrate", "--accept", "failed-image=web", "--wait")
 }
 
 func (s *story) rollBack(ctx context.Context) error {

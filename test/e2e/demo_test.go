@@ -76,6 +76,9 @@ func TestDemoTellsItsStory(t *testing.T) {
 	if !strings.Contains(output, "migration 3: ERROR") {
 		t.Error("the story does not show why the migration has failed")
 	}
+	if !strings.Contains(output, "in the rehearsal, the job bakery-migrate has failed") {
+		t.Error("no rehearsal stops the migration")
+	}
 	if lines := strings.Count(output, "\n"); lines > 80 {
 		t.Errorf("the story has %d lines, which is more than two screens", lines)
 	}

@@ -37,6 +37,16 @@ func startUpdatedHost(t *testing.T, options cluster.Options, prepare func(cell i
 	return updatedHost{n, n.Cells[0], filepath.Join(t.TempDir(), "compose.yaml")}
 }
 
+// runSlow runs a command that a large application can delay beyond the usual limit, and returns all its output.
+func (s updatedHost) runSlow(arguments ...string) string {
+	s.t.Helper()
+	output, err := s.cell.CLI(s.t.Context(), arguments...).CombinedOutput()
+	if err != nil {
+		s.t.Fatalf("colloid %q: %v\n%s", arguments, err, output)
+	}
+	return string(output)
+}
+
 func (s updatedHost) awaitAlarms(code api.AlarmCode, want int) {
 	s.t.Helper()
 	s.await(s.Cells[0], fmt.Sprint(want, " of the alarm ", code), func(status *api.Status) bool {

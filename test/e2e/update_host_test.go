@@ -40,6 +40,14 @@ func prepareHostedShop(t *testing.T) hostedShop {
 
 func (h hostedShop) release(v shopVersion) { h.registry.Push(h.t, "shop:1", v.image(h.t)) }
 
+// grant follows the remedy of an update for which root has no key.
+func (h hostedShop) grant(arguments string) {
+	h.t.Helper()
+	said := h.expectAs("admin", 1, "sudo colloid update "+arguments, "cannot update shop yet")
+	h.t.Log(said)
+	h.asAdmin(advisedCommand(h.t, said, "colloid trust add"))
+}
+
 // awaitPage waits until a page has exactly some words.
 func (h hostedShop) awaitPage(path, words string) {
 	h.t.Helper()
@@ -59,6 +67,7 @@ func TestTimerUpdatesAMovedProject(t *testing.T) {
 	h.awaitPage("/order/first", "first")
 	h.asAdmin("cd shop; colloid up --from-docker=shop --link-docker --accept no-backup --wait")
 
+	h.grant("--nightly shop")
 	h.step("the switch", func() {
 		t.Log(h.asAdmin("sudo colloid update --nightly shop --min-age 0 --watch 2s", "between 02:00 and 06:00"))
 	})
@@ -95,30 +104,12 @@ func TestTimerUpdatesAMovedProject(t *testing.T) {
 	})
 }
 
-func TestUpdateGrantsRootAKey(t *testing.T) {
-	h := prepareHostedShop(t)
-	h.asAdmin("cd shop; colloid up --wait")
-	h.release(shopVersion{name: "next"})
-	h.asAdmin("sudo colloid update shop --dry-run", "no key that may update shop")
-
-	h.step("the remedy in a login of root", func() {
-		said := h.expectAs("root", 1, "colloid update shop --no-rehearsal", "cannot update shop yet")
-		t.Log(said)
-		h.asAdmin(advisedCommand(t, said, "colloid trust add"))
-		h.asRoot("colloid update shop --no-rehearsal", "shop updated")
-	})
-
-	h.step("the key of the account that has called sudo", func() {
-		h.release(shopVersion{name: "later"})
-		t.Log(h.asAdmin("sudo colloid update shop --watch 2s", "may now update shop", "has passed", "shop updated"))
-		h.awaitPage("/seen", "first next later")
-	})
-}
-
 func TestUpdateSurvivesAPowerCutAtEachStep(t *testing.T) {
 	h := prepareHostedShop(t)
 	h.asAdmin("cd shop; colloid up --wait")
 	h.release(shopVersion{name: "next"})
+	h.asAdmin("sudo colloid update shop --dry-run", "no key that may update shop")
+	h.grant("shop")
 
 	// Each run also cleans up after the one before.
 	var orders []string

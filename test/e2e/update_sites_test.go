@@ -107,9 +107,8 @@ func startNightlySite(t *testing.T, kind siteKind) *nightlySite {
 
 	s.pushImages()
 	s.writeFiles()
-	s.prints(0, "is synchronous", "up", "--wait", "-f", s.compose)
-	if t.Failed() {
-		t.FailNow()
+	if said := s.runSlow("up", "--wait", "-f", s.compose); !strings.Contains(said, "is synchronous") {
+		t.Fatalf("the volume is not synchronous:\n%s", said)
 	}
 
 	s.visitor = s.newVisitor()

@@ -295,7 +295,7 @@ func TestRehearsalReadsHostPathsAndWritesNone(t *testing.T) {
 		t.Skip(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(directory) })
-	if err := shellIn(directory, "mkdir catalog scans; echo bread >catalog/list; chmod 755 .; chown 65534 scans"); err != nil {
+	if err := shellIn(directory, "mkdir catalog scans; echo bread >catalog/list; chmod 755 .; chown 65534:65534 scans"); err != nil {
 		t.Fatal(err)
 	}
 
@@ -334,17 +334,19 @@ func TestCopyOfRabbitMQHasItsQueues(t *testing.T) {
 	image := debimage.RabbitMQ(t)
 	s.registry.Push(t, "rabbitmq:1", image)
 	s.check(os.WriteFile(s.compose, fmt.Appendf(nil, brokerFile, s.in("rabbitmq:1")), 0o644))
-	s.run(s.cell, 0, "up", "--wait", "-f", s.compose)
+	s.runSlow("up", "--wait", "-f", s.compose)
 
 	const declare = `rabbit_amqqueue:declare(rabbit_misc:r(<<"/">>, queue, <<"orders">>), true, false, [], none, <<"test">>),
 		mnesia:sync_log().`
-	s.run(s.cell, 0, "exec", "shop-broker", "--", "rabbitmqctl", "eval", declare)
+	s.runSlow("exec", "shop-broker", "--", "rabbitmqctl", "eval", declare)
 
 	s.registry.Push(t, "rabbitmq:1", s.withPrograms(image, map[string]string{"version": "next"}))
 	u := s.beginUpdate("shop", "--watch", "10m")
 	s.awaitLine(u, "updating shop-rehearsal")
 	s.awaitLine(u, "watching shop-rehearsal")
-	s.prints(0, "orders", "exec", "shop-rehearsal-broker", "--", "rabbitmqctl", "list_queues")
+	if queues := s.runSlow("exec", "shop-rehearsal-broker", "--", "rabbitmqctl", "list_queues"); !strings.Contains(queues, "orders") {
+		t.Errorf("the copy lacks the queue:\n%s", queues)
+	}
 
 	s.check(u.Process.Signal(os.Interrupt))
 	_ = u.Wait()

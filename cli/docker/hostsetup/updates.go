@@ -2,6 +2,8 @@ package hostsetup
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"os"
 	"slices"
 
@@ -31,30 +33,17 @@ func GrantUpdates(ctx context.Context, a *client.App, roster []trust.Operator, s
 	}
 
 	project, command := specs[0].Project, addCommand(wanted)
-	if err := grantAsRootOrCaller(ctx, a, command); err != nil {
+	if err := RunQuietly(ctx, a, command); err != nil {
+		cause := exit.CauseOf(err)
+		if errors.Is(err, fs.ErrNotExist) {
+			cause = "root does not have the cluster's root key"
+		}
 		return exit.Errorf(exit.Failed, "the key %s cannot update %s yet: %s\n"+
-			"  On the machine where you ran init, run `%s`. Then repeat this command.",
-			wanted.Name, project, exit.CauseOf(err), cmdline.Format("colloid %s", command))
+			"  In the account that ran init, run `%s`. Then repeat this command.",
+			wanted.Name, project, cause, cmdline.Format("colloid %s", command))
 	}
 
 	a.Talk("the key %s may now update %s", wanted.Name, project)
-	return nil
-}
-
-// grantAsRootOrCaller runs a command that needs the root key. After `colloid init localhost`, that key is often in the account
-// that has called sudo.
-func grantAsRootOrCaller(ctx context.Context, a *client.App, command []string) error {
-	err := RunQuietly(ctx, a, command)
-	caller := a.Variable("SUDO_USER")
-	hasCaller := caller != "" && caller != "root"
-	if err == nil || !hasCaller || !hasSystemCell(a) {
-		return err
-	}
-
-	// The caller's current context may name another cluster.
-	if _, callerErr := a.AsRoot().CLIAs(ctx, caller, nil, append(slices.Clip(command), "--context", client.LocalContext)...); callerErr != nil {
-		return err
-	}
 	return nil
 }
 
