@@ -159,6 +159,7 @@ func (f *upFlags) memberRequest(a *client.App, project *placedProject, all []dra
 func takeFromDocker(m *move.Move, all []draft) error {
 	for i := range all {
 		d := &all[i]
+		d.noteImageSource()
 		if image := m.Image(d.Key); image != nil {
 			at := len(d.Notes)
 			if err := d.pin(image); err != nil {

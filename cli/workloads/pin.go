@@ -32,6 +32,7 @@ func (d *draft) needsDigest() bool {
 // noteImageSource records whether the file leaves the choice of the image to its registry. It must precede any pinning.
 func (d *draft) noteImageSource() {
 	switch {
+	case d.ImageSource != workload.SourceUnknown: // a move has pinned Docker's image since
 	case d.Spec.Runtime != workload.RuntimeOCI || d.Spec.Client != "":
 	case d.needsDigest() && !d.isLocal && !d.isBuilt && images.HasRegistry(d.Spec):
 		d.ImageSource = workload.SourceTag

@@ -86,3 +86,17 @@ func TestRehearsalGetsNoFilesThatTheDaemonHasMadeUp(t *testing.T) {
 		t.Errorf("it has signed %d statements:\n%s", len(h.Signed), said)
 	}
 }
+
+func TestMovedServiceFollowsItsTag(t *testing.T) {
+	d, _ := imageShop{isPulled: true}.start(t)
+	adjust := d.Adjust
+	d.Adjust = func(s *api.Status) {
+		adjust(s)
+		s.Cell.Format = version.Format
+	}
+
+	d.moveWith().ExpectError(t, exit.OK, "has moved")
+	if source := d.Held("spread.shop-web").Marks.Source; source != workload.SourceTag {
+		t.Errorf("its image has the source %v", source)
+	}
+}
