@@ -177,7 +177,7 @@ func (h *host) hasStub() bool {
 // noteHandle gives the request's directory the handle of its stub, which is at a path for now.
 func (h *host) noteHandle(stub string) (err error) {
 	h.Handle, err = livedir.HandleOf(stub)
-	return err
+	return withFileSystemAdvice(err)
 }
 
 // record lists the request's directory.
