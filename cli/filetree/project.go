@@ -372,8 +372,8 @@ func (p *Project) ReadDirectory(source, target string, hidden []string) ([]workl
 
 	files, err := readTree(h, target, hidden)
 	if errors.Is(err, fs.ErrPermission) {
-		err = fmt.Errorf("%w; the files of a read-only mount are sent by your account, so give it read access, "+
-			"or deploy as root if root has a key", err)
+		err = fmt.Errorf("%w; the files of a read-only mount are sent by your account\n"+
+			"  On a host, repeat the command with sudo. Elsewhere, give your account read access.", err)
 	}
 	return files, err
 }

@@ -151,7 +151,7 @@ func volumesOf(file *compose.Project, entry *movedlist.Project) (names []string)
 
 func notLive(list livedir.List, text string) error {
 	for _, d := range list {
-		text += "\n  " + d.Path + " is live."
+		text += "\n  " + d.Path + " is live, and shows the volume " + d.Volume + "."
 	}
 	return exit.Errorf(exit.Failed, "%s", text)
 }
