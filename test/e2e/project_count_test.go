@@ -12,18 +12,19 @@ import (
 // countedProject has a copy and a route. Only every fifth project keeps its volume, because the test hosts share 128 loop devices.
 const countedProject = `services:
   web:
-    image: box:1
+    image: localhost/box:1
     stop_signal: SIGKILL
     volumes: ["data:/data", "./conf:/conf:ro"]
     x-colloid: {ingress: "${COMPOSE_PROJECT_NAME}.test port=80 tls=none"}
 volumes: {data: {}}
 `
 
-// deployFive deploys five projects, beginning with a number.
+// deployFive deploys five projects, beginning with a number. The very first goes alone, because it creates the link's key.
 const deployFive = `for n in $(seq %[1]d $((%[1]d + 4))); do
 	mkdir -p p$n/conf; echo a >p$n/conf/a; cp ~admin/compose.yaml p$n
 	[ $n = %[1]d ] || sed -i 's|"data:/data", ||' p$n/compose.yaml
 	(cd p$n; colloid up -d) &
+	[ $n != 1 ] || wait
 done
 wait
 test $(colloid ps --all-projects | grep -c '^p[0-9]*-web') = $((%[1]d + 4))`
@@ -83,8 +84,8 @@ func TestBenchmarkCommandsAmongProjects(t *testing.T) {
 	testenv.Suite(t, "bench-scale")
 	h := startUbuntuHost(t)
 	h.asRoot("colloid init localhost")
-	h.loadImage("box:1", boxImage(t, "1", nil))
-	h.asRoot("colloid images push box:1; colloid moved link") // each project is then listed, as after a move
+	h.loadImage("localhost/box:1", boxImage(t, "1", nil))
+	h.asRoot("colloid images push localhost/box:1; colloid moved link") // each project is then listed, as after a move
 	h.writeFile("compose.yaml", countedProject)
 
 	deployed := 0
