@@ -26,8 +26,9 @@ func TestReadmeHostSendsAlarmsAndSchedulesUpdates(t *testing.T) {
 	registry, allow := h.startRegistry()
 	registry.Push(t, "box:1", boxImage(t, "1", nil))
 	h.writeFile("shop/compose.yaml", strings.Replace(quickStartProject, "box:1", registry.Host+"/box:1", 1))
-	h.asRoot(`cd ~admin/shop; mkdir data; echo welcome >data/index.html; docker compose up -d
-		colloid init localhost; ` + allow + "; colloid up --from-docker=shop --accept no-backup")
+	h.asRoot("cd ~admin/shop; mkdir data; echo welcome >data/index.html; docker compose up -d")
+	h.asRoot("cd ~admin/shop; colloid init localhost; " + allow)
+	h.asRoot("cd ~admin/shop; colloid up --from-docker=shop --accept no-backup")
 
 	webhook, messages := h.startWebhook()
 	local := strings.NewReplacer("--nightly", "--nightly --watch 2s")
