@@ -19,6 +19,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
@@ -51,6 +52,7 @@ type link struct {
 	relay       *relay.Client
 	dial        api.Dialer
 	self        api.CellSelf // as reported on connecting
+	revocations *trust.View  // the same, or nil
 	hasPeers    bool
 	mode        *trustMode
 	peers       *peers // nil unless this is the cell that the run uses
@@ -307,6 +309,11 @@ func (a *App) connect(destination ssh.Destination, start starter, cluster string
 
 	l.destination, l.mode = destination, new(trustMode)
 	a.AtExit(func() { l.setIdle(nil) })
+
+	// Both questions share one round trip.
+	var asking sync.WaitGroup
+	l.relay.ExpectAPI()
+	asking.Go(func() { l.revocations = revocationsAt(l.dial) })
 	err = a.identify(l)
 	if err == nil && cluster != "" && l.self.Cluster != cluster {
 		err = errors.New("the host belongs to another cluster\n  Correct the context with `colloid context set`.")
@@ -316,6 +323,7 @@ func (a *App) connect(destination ssh.Destination, start starter, cluster string
 		return nil, err
 	}
 
+	asking.Wait()
 	return l, nil
 }
 
@@ -353,7 +361,7 @@ func (a *App) startRelay(destination ssh.Destination, start starter) (*relay.Cli
 		return nil, err
 	}
 
-	a.AtExit(func() { process.Close() })
+	a.AtExit(process.Abandon)
 	connection, err := relay.NewClient(process)
 	if errors.Is(err, relay.ErrNoGreeting) {
 		err = cmp.Or(ssh.WithRefusal(process.Err()), err)

@@ -15,15 +15,10 @@ import (
 
 // learnRevocations drops the hosts from a context that the chosen cell, or a peer, proves to be revoked.
 func (a *App) learnRevocations(target *Context, chosen *link) {
-	var views []*trust.View
-	if s, err := a.sessionOn(chosen); err == nil {
-		views = append(views, revocationsAt(s))
-		chosen.setIdle(s.Client)
-	}
-
+	views := []*trust.View{chosen.revocations}
 	isConfirmed := false
 	for peer := range chosen.peers.all(1) {
-		view := revocationsAt(peer)
+		view := peer.link.revocations
 		views = append(views, view)
 		if view != nil {
 			isConfirmed = isInTouch(&peer.link.self)
@@ -52,9 +47,15 @@ func (a *App) learnRevocations(target *Context, chosen *link) {
 }
 
 // revocationsAt returns a cell's unverified roster and revocations, or nil.
-func revocationsAt(s *Session) *trust.View {
+func revocationsAt(dial api.Dialer) *trust.View {
+	connection, err := dial.Client()
+	if err != nil {
+		return nil
+	}
+	defer connection.Close()
+
 	view := new(trust.View)
-	if s.Client.DoJSON(api.CodeTrust, []byte(trust.PrefixRevoke), view) != nil {
+	if connection.DoJSON(api.CodeTrust, []byte(trust.PrefixRevoke), view) != nil {
 		return nil
 	}
 	return view

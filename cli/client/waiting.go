@@ -102,7 +102,8 @@ func (s *Session) catchUpOnce(awaitsSync bool) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 
-	if !s.App.CatchesUp || w.caughtUp[s.Path] {
+	isLoneHost := s.link != nil && !s.link.hasPeers && isInTouch(&s.link.self)
+	if !s.App.CatchesUp || w.caughtUp[s.Path] || isLoneHost {
 		return
 	}
 

@@ -39,6 +39,12 @@ var speedMutants = []mutant{
 		suite: suite{"cli/compose", "TestSkippingTheSchemaSelectsNoOtherProject"},
 	},
 	{
+		name:  "early-dial-hides-every-refusal",
+		file:  "cli/client/relay/dial.go",
+		edits: []edit{{"s.client.answered.Store(nil)", "s.client.ExpectAPI()"}},
+		suite: suite{"cli/client/relay", "TestEarlyDialReportsARefusalAtItsFirstRead"},
+	},
+	{
 		name:  "resting-volume-commits-too-late",
 		file:  "volumed/mountd/ext4.go",
 		edits: []edit{{",commit=3", ",commit=600"}},

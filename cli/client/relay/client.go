@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -20,7 +21,8 @@ import (
 
 // Client is the CLI's end of a relay. It is safe for concurrent use.
 type Client struct {
-	session *yamux.Session
+	session  *yamux.Session
+	answered atomic.Pointer[time.Time] // when meshd last sent data; nil after a connection has failed
 }
 
 // ErrNoGreeting means that the link ended, or carried other text, where a relay was expected.
@@ -46,7 +48,7 @@ func NewClient(link io.ReadWriteCloser) (*Client, error) {
 		return nil, err
 	}
 
-	return &Client{session}, nil
+	return &Client{session: session}, nil
 }
 
 // preambleLinesMax is the number of lines that a login script may print before the greeting.
@@ -80,40 +82,45 @@ func (c *Client) Ping() error {
 // openTimeout is how long the cell has to answer a request.
 const openTimeout = 30 * time.Second
 
+// open asks for a service, and waits for the answer.
 func (c *Client) open(q request) (*stream, reply, error) {
-	var answer reply
+	s, err := c.send(q)
+	if err != nil {
+		return nil, reply{}, err
+	}
+
+	answer, err := receiveAnswer(s)
+	if err != nil {
+		s.Close()
+		return nil, answer, err
+	}
+	return s, answer, s.SetDeadline(time.Time{})
+}
+
+// send opens a stream with a request, and sets the deadline for the answer.
+func (c *Client) send(q request) (*stream, error) {
 	opened, err := c.session.OpenStream()
 	if err != nil {
-		return nil, answer, errLost
+		return nil, errLost
 	}
 
 	s := &stream{Stream: opened}
 	_ = s.SetDeadline(time.Now().Add(openTimeout)) // never fails
-	err = writeMessage(s, q)
-	if err == nil {
-		err = readMessage(s, &answer)
-	}
-
-	switch {
-	case err != nil:
-		err = fmt.Errorf("%w: %w", errLost, err)
-	case answer.Error != "":
-		err = errors.New(answer.Error)
-	default:
-		return s, answer, s.SetDeadline(time.Time{})
-	}
-
-	s.Close()
-	return nil, answer, err
-}
-
-// DialAPI connects to the API socket of the cell's meshd.
-func (c *Client) DialAPI() (net.Conn, error) {
-	s, _, err := c.open(request{Service: serviceAPI})
-	if err != nil {
-		return nil, err
+	if err := writeMessage(s, q); err != nil {
+		s.Close()
+		return nil, fmt.Errorf("%w: %w", errLost, err)
 	}
 	return s, nil
+}
+
+func receiveAnswer(s *stream) (answer reply, err error) {
+	if err := readMessage(s, &answer); err != nil {
+		return answer, fmt.Errorf("%w: %w", errLost, err)
+	}
+	if answer.Error != "" {
+		return answer, errors.New(answer.Error)
+	}
+	return answer, nil
 }
 
 // Runnerd is like operator.Do for the cell's runnerd. It uploads file, if that is not nil, and reports the upload as

@@ -92,6 +92,23 @@ func TestStreamTimesOutAndClosesLikeASocket(t *testing.T) {
 	}
 }
 
+func TestEarlyDialReportsARefusalAtItsFirstRead(t *testing.T) {
+	c := connect(t, &Server{FindAPI: func() (api.Dialer, error) { return nil, errors.New("meshd is down") }})
+
+	c.answered.Store(new(time.Now().Add(time.Hour)))
+	s, err := c.DialAPI()
+	if err != nil {
+		t.Fatalf("it has waited for the answer: %v", err)
+	}
+	if _, err := s.Read(make([]byte, 1)); err == nil || err.Error() != "meshd is down" {
+		t.Errorf("the first read: %v", err)
+	}
+
+	if _, err := c.DialAPI(); err == nil {
+		t.Error("after a refusal, the caller is not told to try another host")
+	}
+}
+
 func FuzzCellOutput(f *testing.F) {
 	f.Add([]byte(greeting + "\n\x00\x00\x00\x02{}"))
 	f.Add([]byte("motd\n" + greeting + "\n\xff\xff\xff\xff"))

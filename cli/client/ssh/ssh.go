@@ -193,6 +193,7 @@ type Process struct {
 	messages tail
 	opening  atomic.Pointer[string] // the start of the output
 	exited   chan struct{}          // closed after command.Wait
+	isLocal  bool
 }
 
 // Start runs a command on the destination. Ctrl-C does not reach ssh, so the caller must call Close.
@@ -210,7 +211,7 @@ func (d Destination) start(moreOptions, words []string) (*Process, error) {
 		return nil, err
 	}
 
-	p := &Process{command: command, exited: make(chan struct{})}
+	p := &Process{command: command, exited: make(chan struct{}), isLocal: d.isLocal}
 
 	// StdoutPipe would discard unread output when ssh exits.
 	output, childOutput, err := os.Pipe()
@@ -274,6 +275,15 @@ func (p *Process) Close() error {
 
 	<-p.exited
 	return nil
+}
+
+// Abandon is like Close for a caller that has all its answers. It saves the round trip for the remote command's exit status.
+func (p *Process) Abandon() {
+	p.input.Close()
+	if !p.isLocal {
+		_ = p.command.Process.Signal(syscall.SIGTERM) // Close deals with a failure
+	}
+	p.Close()
 }
 
 // Exit statuses with a conventional meaning.
