@@ -123,9 +123,10 @@ func TestSwitch_SecondUpdateAwaitsRoomBesideTheFirst(t *testing.T) {
 func TestSwitch_FailedSecondUpdateLeavesTheTrafficWithTheFirst(t *testing.T) {
 	t.Parallel()
 	s := newSwitchSite(t, 1, 3, Machine{})
+	home := s.hostOf(switchKey) // later, this would wait for the end of the probation
 	s.update(1, 8*time.Second)
 
-	s.hostOf(switchKey).host.StartDelay = time.Hour
+	home.host.StartDelay = time.Hour
 	s.releaseVersion(2)
 	for range 200 {
 		s.pass(time.Second)
@@ -177,12 +178,13 @@ func TestSwitch_EdgeGetsNoStandbyOnASuspectedHost(t *testing.T) {
 		w.Ingress = []workload.Ingress{{Host: "a.test", Port: 80}}
 	}
 	s := newSwitchSite(t, 1, 3, Machine{}, routed)
-	s.update(1, 8*time.Second, routed)
-
 	home, edge := s.hostOf(switchKey), s.nodes[0]
 	if edge == home {
 		edge = s.nodes[1]
 	}
+
+	s.update(1, 8*time.Second, routed)
+	s.pass(time.Second)
 	home.PowerOff()
 
 	var states []string
