@@ -21,31 +21,11 @@ func TestBenchmarkReleases(t *testing.T) {
 
 	options := cluster.Options{Helpers: []string{"consoled"}, PolicyLines: "exec *\n"}
 	options.AllowSyncVolumes()
-	s := startUpdatedShop(t, options)
-
-	for round, mib := range []int{1, 1024} {
-		s.run(s.cell, 0, "exec", "shop-app", "dd", "if=/dev/urandom", "of=/data/large", "bs=1M", fmt.Sprint("count=", mib), "conv=fsync")
-		timed := func(name string, work func()) {
-			began := time.Now()
-			work()
-			fmt.Printf("BENCH %s_%d_mib_s %.2f\n", name, mib, time.Since(began).Seconds())
-		}
-
-		version := fmt.Sprint("v", mib)
-		s.release(shopVersion{name: version})
-		timed("update_check", func() { s.update(0, "shop", "--dry-run") })
-		timed("update", func() { s.updateShop(0, "updated", "") })
-		s.expect("/", version)
-
-		s.must("/order/late")
-		timed("rollback_with_data", func() {
-			s.run(s.cell, 0, "rollback", "shop", fmt.Sprint(1+2*round), "--with-data", "--yes")
-			s.expect("/orders", "first")
-		})
-		s.expect("/", "first")
-		s.awaitState("stateful.shop-app", "ok")
+	for _, mib := range []int{1, 1024} {
+		t.Run(fmt.Sprint(mib, " MiB"), func(t *testing.T) { startUpdatedShop(t, options).timeUpdateAndRollback(mib) })
 	}
 
+	s := startUpdatedShop(t, options)
 	tab := startBrowser(t)
 	s.timeFirstView(tab, 1)
 
@@ -56,6 +36,27 @@ func TestBenchmarkReleases(t *testing.T) {
 	}
 	s.run(s.cell, 0, "apply", "--wait", "-f", s.file(others.String()))
 	s.timeFirstView(tab, projects)
+}
+
+func (s updatedShop) timeUpdateAndRollback(mib int) {
+	timed := func(name string, work func()) {
+		began := time.Now()
+		work()
+		fmt.Printf("BENCH %s_%d_mib_s %.2f\n", name, mib, time.Since(began).Seconds())
+	}
+
+	s.run(s.cell, 0, "exec", "shop-app", "dd", "if=/dev/urandom", "of=/data/large", "bs=1M", fmt.Sprint("count=", mib), "conv=fsync")
+	s.release(shopVersion{name: "next"})
+	timed("update_check", func() { s.update(0, "shop", "--dry-run") })
+	timed("update", func() { s.updateShop(0, "updated", "") })
+	s.expect("/", "next")
+
+	s.must("/order/late")
+	timed("rollback_with_data", func() {
+		s.run(s.cell, 0, "rollback", "shop", "1", "--with-data", "--yes")
+		s.expect("/orders", "first")
+	})
+	s.expect("/", "first")
 }
 
 // timeFirstView prints the time from the start of `colloid console` until an open browser shows the projects.
