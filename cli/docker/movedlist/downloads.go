@@ -65,6 +65,6 @@ func (l Links) installForwarder(path string) error {
 
 	// The PATH makes the link pass other projects' commands to this very program, even under cron.
 	link := filepath.Join(l.directory, filepath.Base(path))
-	script := engine.ForwarderStart + cmdline.Format(`PATH=%s:$PATH exec %s "$@"`, l.local, link) + "\n"
+	script := engine.ForwarderStart + cmdline.Format("PATH=%s:$PATH exec %s", l.local, link) + ` "$@"` + "\n"
 	return safepath.WriteFile(path, []byte(script), 0o755)
 }

@@ -50,7 +50,7 @@ func (l Links) checkSudoPath(name, securePath string) error {
 	}
 
 	setting := fmt.Sprintf(`Defaults secure_path="%s:%s"`, l.directory, securePath)
-	return fmt.Errorf("`sudo %s` would run %s, and not Colloid's link %s, so it could not stop or update a moved project\n"+
-		"  Make sudo look there first: run `%s`.", name, earlier[at], filepath.Join(l.directory, name),
+	return fmt.Errorf("`%s` would run %s, and not Colloid's link %s, so it could not stop or update a moved project\n"+
+		"  Make sudo look there first: run `%s`.", cmdline.Format("sudo %s", name), earlier[at], filepath.Join(l.directory, name),
 		cmdline.Format("echo %s | sudo tee /etc/sudoers.d/colloid", setting))
 }
