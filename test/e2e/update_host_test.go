@@ -97,7 +97,7 @@ func TestTimerUpdatesAMovedProject(t *testing.T) {
 
 	h.step("a bad night", func() {
 		h.release(shopVersion{name: "bad", migrate: "echo no such column; exit 1"})
-		h.asRoot(`sed -i '/"tried"/d' /var/lib/colloid/updates/shop.json`) // as if a day had passed
+		h.asRoot(`sed -Ei 's/("tried": *")[0-9]+/\12000/' /var/lib/colloid/updates/shop.json`) // as if that had been long ago
 		night("no such column", "Production is unchanged")
 		h.asAdmin("colloid status || true", "shop keeps its old images")
 		h.awaitPage("/orders", "first")
