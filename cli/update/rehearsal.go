@@ -58,6 +58,9 @@ func (r *run) rehearse(ctx context.Context) (took time.Duration, err error) {
 		return 0, err
 	}
 
+	// An interrupt ends the rehearsal, but the command stays until it has deleted the copy.
+	defer r.app.HandlesInterrupt.Store(r.app.HandlesInterrupt.Swap(true))
+
 	guarded, stopGuard := r.guardRoom(ctx)
 	took, err = (&rehearsal{run: r, copyPlan: p}).perform(guarded)
 	if lack := stopGuard(); lack != nil {
