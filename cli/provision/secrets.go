@@ -67,7 +67,7 @@ func (c *change) witnessSecret(name string) string {
 
 	for _, entry := range c.file.Hosts {
 		h := c.hosts[entry]
-		isMember := entry.Cell != "" && h != nil && c.isKnown(entry)
+		isMember := entry.Cell != "" && h != nil
 		if isMember && h.record.Secrets[name] != "" {
 			return h.record.Secrets[name]
 		}
