@@ -42,8 +42,9 @@ func TestBenchmarkBoot(t *testing.T) {
 	h.asRoot(fmt.Sprintf(bootProjects, projects))
 
 	inEach := func(script string) {
-		for n := range projects {
-			h.asRoot(fmt.Sprintf("cd /srv/boot/p%d; %s", n+1, script))
+		const batch = 10
+		for n := 0; n < projects; n += batch {
+			h.asRoot(fmt.Sprintf(`seq %d %d | xargs -P 3 -I {} sh -ec "cd /srv/boot/p{}; %s"`, n+1, min(n+batch, projects), script))
 		}
 	}
 

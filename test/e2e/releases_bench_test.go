@@ -31,8 +31,8 @@ func TestBenchmarkReleases(t *testing.T) {
 
 	const projects = 100
 	var others strings.Builder
-	for n := range projects - 1 {
-		fmt.Fprintf(&others, "spread p%d-web { image %s; project p%[1]d }\n", n, s.in("idle:1"))
+	for n := range projects - 1 { // their names keep the shop on the first page
+		fmt.Fprintf(&others, "spread site%d-web { image %s; project site%[1]d }\n", n, s.in("idle:1"))
 	}
 	s.run(s.cell, 0, "apply", "--wait", "-f", s.file(others.String()))
 	s.timeFirstView(tab, projects)
