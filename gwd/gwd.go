@@ -110,8 +110,11 @@ func (d *Daemon) Release() {
 // Connected implements helper.Handler.
 func (d *Daemon) Connected(s *helper.Session) {
 	d.session, d.reported = s, nil
-	d.update()
+	d.Tick() // meshd may have connected because the policy has just changed
 }
+
+// IsIdle reports whether the daemon may exit until its policy changes.
+func (d *Daemon) IsIdle() bool { return len(d.hooks) == 0 && d.describe().IsIdle() }
 
 // Disconnected implements helper.Handler.
 func (d *Daemon) Disconnected(*helper.Session, error) { d.session = nil }

@@ -14,7 +14,7 @@ func main() {
 	idle.KeepHeapSmall()
 	helper.Main("gwd", helper.Commanded, nil, policy.Parse, func(ctx context.Context, p *helper.Process) error {
 		d := gwd.New(p)
-		p.Release = d.Release
+		p.Release, p.IsIdle = d.Release, d.IsIdle
 		return helper.Serve(ctx, p, d)
 	})
 }

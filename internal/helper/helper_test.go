@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,6 +30,7 @@ type testHelper struct {
 	socket  string
 	calls   chan string
 	cancel  func()
+	isIdle  atomic.Bool
 }
 
 func (h *testHelper) Connected(*Session)                 { h.calls <- "connected" }
@@ -72,7 +74,7 @@ func startHelper(t *testing.T) *testHelper {
 	h.process = &Process{
 		Directory: t.TempDir(), launcherFD: -1, listenFD: descriptor,
 		release: make(chan os.Signal, 1), restart: make(chan os.Signal, 1),
-		Release: func() { h.calls <- "released" },
+		Release: func() { h.calls <- "released" }, IsIdle: h.isIdle.Load,
 	}
 
 	check(t, h.process.Open())
@@ -218,5 +220,19 @@ func TestRestartIsAnnouncedToMeshd(t *testing.T) {
 	h.process.restart <- unix.SIGUSR2
 	h.awaitAcknowledgement(link, ring.Restart)
 	link.Send(ring.Marshal(ring.Restart, nil))
+	h.expect("disconnected", "returned: <nil>")
+}
+
+func TestAnIdleHelperExitsOnlyAfterMeshdHasHungUp(t *testing.T) {
+	h := startHelper(t)
+	link := h.connect()
+	h.expect("connected")
+
+	h.isIdle.Store(true)
+	time.Sleep(3 * tickInterval)
+	link.Send(command(1, "a"))
+	h.expect("handled a")
+
+	link.Close()
 	h.expect("disconnected", "returned: <nil>")
 }

@@ -53,7 +53,7 @@ const ReleaseSignal = unix.SIGUSR1
 type Kind int
 
 const (
-	// Commanded is a helper that always runs, and takes meshd's commands with Serve.
+	// Commanded is a helper that takes meshd's commands with Serve.
 	Commanded Kind = iota
 	// Client is a helper that uses the local API at Process.Socket. It exits when its policy has no work for it.
 	Client
@@ -74,6 +74,9 @@ type Process struct {
 	// links and rules, but keeps data. Serve calls it on ReleaseSignal, outside Do and with meshd still connected, and
 	// then returns. The helper must ignore commands that would undo it.
 	Release func()
+	// IsIdle, if set, reports whether the helper has nothing to do. Under systemd, Serve then returns once meshd has
+	// hung up. meshd's next connection starts the helper again.
+	IsIdle func() bool
 
 	// Writer makes all changes to Directory that the event loop asks for, including the entries of Audit.
 	Writer background.Writer

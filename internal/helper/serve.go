@@ -40,8 +40,8 @@ type Handler[C Command] interface {
 
 const tickInterval = time.Second
 
-// Serve accepts connections from meshd. It returns nil when ctx is cancelled or the launcher exits, and makes no
-// Handler call after that.
+// Serve accepts connections from meshd. It returns nil when ctx is cancelled, the launcher exits or the helper
+// is not needed, and makes no Handler call after that.
 func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 	next, source, err := p.listen()
 	if err != nil {
@@ -78,7 +78,13 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 	for {
 		select {
 		case <-idle.Next(tickInterval):
-			p.Do(func() { p.Repair(); h.Tick() })
+			p.Do(func() {
+				p.Repair()
+				h.Tick()
+				if p.mayExit() {
+					cancel()
+				}
+			})
 		case <-p.restart:
 			time.AfterFunc(service.RestartTimeout, cancel)
 			p.Do(func() { p.session.announceRestart(cancel) })
@@ -94,6 +100,13 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 			return fmt.Errorf("wait for meshd: %w", err)
 		}
 	}
+}
+
+// mayExit reports whether nobody needs the helper, and systemd would start it again. The silence gives the connection
+// that has started the helper time to arrive.
+func (p *Process) mayExit() bool {
+	isUnused := p.listenFD >= 0 && p.session == nil && p.MeshdSilence() > tickInterval
+	return isUnused && p.IsIdle != nil && p.IsIdle()
 }
 
 // listen opens the source of connections: the launcher socket or a listening socket.

@@ -7,3 +7,6 @@ import "time"
 
 // LeaseTime is how long gwd defends a VIP after the last Lease.
 const LeaseTime = 700 * time.Millisecond
+
+// IsIdle reports whether gwd has nothing to do until its policy changes. A BGP session needs a pool.
+func (r *Report) IsIdle() bool { return len(r.Pools) == 0 && len(r.Vips) == 0 && r.PolicyError == "" }

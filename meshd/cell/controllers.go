@@ -105,10 +105,14 @@ const helperGrace = 20 * time.Second
 // helpers holds the connection state of each helper by name.
 type helpers map[string]controller.HelperState
 
-// status lists the helpers, with an alarm for each expected one that is unavailable.
+// status lists the helpers that should be running, with an alarm for each expected one that is unavailable.
 func (all helpers) status(now clock.Instant, status *api.Status) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		h := all[name]
+		if h.Resting {
+			continue
+		}
+
 		down := now.Sub(h.Since).Round(time.Second)
 		info := api.HelperInfo{Name: name, Connected: h.Connected, Version: h.Version, Degradations: h.Degradations}
 		if !h.Connected {

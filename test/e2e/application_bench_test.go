@@ -53,7 +53,7 @@ func TestBenchmarkIdleApplicationsOnOneHost(t *testing.T) {
 		return
 	}
 
-	s := startJournalHosts(t, 1, "gwd") // a packaged host always runs it
+	s := startJournalHosts(t, 1) // on a packaged host, gwd runs only for virtual IPs
 	s.deployIdleApplications()
 
 	var colloid idleCost

@@ -22,7 +22,7 @@ func TestBenchmarkIdleCell(t *testing.T) {
 	testenv.Admit(t, testenv.Exclusive)
 	const settle, period = 15 * time.Second, 30 * time.Second
 
-	options := cluster.Options{Helpers: []string{"gwd"}}
+	var options cluster.Options
 	options.AllowSyncVolumes()
 	n := startNetworked(t, options, nil)
 	for _, name := range []string{"a", "b", "c"} {

@@ -18,6 +18,7 @@ func TestPackageRunsOptionalDaemons(t *testing.T) {
 	p.step("journal", p.enableJournal)
 	p.step("console and metrics", p.enableConsole)
 	p.step("backups", p.enableBackups)
+	p.step("virtual IPs", p.enableGateway)
 	p.step("profiles", p.takeProfiles)
 	p.step("the files of the helpers", p.confineHelpers)
 	p.step("control plane", p.enableControlPlane)
@@ -76,6 +77,28 @@ func (p *packaged) enableBackups() {
 		printf 'destination /var/backups/colloid\npassword test\n' >>/etc/colloid/backup.policy; colloid cluster policy check`)
 	p.awaitOn(h, "colloid backup list")
 	p.on(h, "colloid backups now; colloid delete saved; colloid restore kept; colloid delete saved")
+}
+
+// enableGateway checks that gwd runs exactly while its policy needs it, and that its absence is no fault.
+func (p *packaged) enableGateway() {
+	const (
+		rests = "colloid status --verbose >/run/status; pgrep -lx gwd >>/run/status || true; ! grep gwd /run/status"
+		runs  = "pgrep -x gwd; colloid status --verbose | grep 'gwd .* connected'"
+		pool  = `printf 'interface eth0\npool 192.0.2.96/28\n' >/etc/colloid/gwd.policy`
+	)
+
+	h := p.host(1)
+	p.awaitOn(h, rests)
+	p.on(h, pool)
+	p.awaitOn(h, runs)
+	p.on(h, "echo >/etc/colloid/gwd.policy")
+	p.awaitOn(h, rests)
+
+	p.on(h, "echo nonsense >/etc/colloid/gwd.policy")
+	p.awaitOn(h, "colloid status | grep 'gwd: the policy file is unusable'")
+	p.on(h, pool)
+	p.awaitOn(h, runs)
+	p.awaitHealthy()
 }
 
 // takeProfiles checks that no unit forbids the timers and signals that a CPU profile needs.

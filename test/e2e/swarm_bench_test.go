@@ -65,7 +65,7 @@ type orchestrator struct {
 }
 
 func startMeasuredColloid(t *testing.T) orchestrator {
-	options := cluster.Options{Helpers: []string{"gwd"}}
+	var options cluster.Options
 	options.AllowSyncVolumes()
 	n := startNetworked(t, options, nil)
 

@@ -36,6 +36,9 @@ func (c *Client) Event(event *gwpb.Event) error {
 		}
 		c.Link.MarkReady()
 		c.VIPs.GatewayChanged(report)
+		if report.IsIdle() {
+			c.Link.Rest()
+		}
 	}
 	return nil
 }

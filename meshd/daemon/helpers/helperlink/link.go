@@ -3,12 +3,12 @@
 package helperlink
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -26,7 +26,6 @@ const (
 	UnresponsiveAfter = missedMax * HeartbeatInterval
 	// eventsPerWake bounds the time that one helper keeps the event loop from other work.
 	eventsPerWake = 256
-	redialDelay   = 250 * time.Millisecond
 	sendRetry     = 20 * time.Millisecond
 )
 
@@ -82,6 +81,9 @@ type Link struct {
 	hasConnected bool
 	isReady      bool      // the helper has reported its state on this connection
 	awaySince    time.Time // when the helper last stopped being ready, or when meshd started
+
+	isDialed  atomic.Bool // Dial makes the connections, and can start the helper
+	isResting atomic.Bool // see Rest
 
 	ring     *ring.Link // nil while disconnected
 	buffer   []byte
@@ -140,19 +142,6 @@ func (l *Link) Serve(conn *net.UnixConn) {
 	l.loop.Post(func() { l.fail(r, err) })
 }
 
-// Dial keeps the link connected to the helper's socket until ctx is cancelled. It must run on its own goroutine.
-func (l *Link) Dial(ctx context.Context, path string) {
-	for failing := false; ctx.Err() == nil; time.Sleep(redialDelay) {
-		conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: path})
-		if err == nil {
-			l.Serve(conn)
-		} else if !failing {
-			l.log.Warn("cannot connect to helper; retrying", "error", err)
-		}
-		failing = err != nil
-	}
-}
-
 func (l *Link) attach(r *ring.Link) {
 	if r.Err() != nil { // it must not replace a newer connection whose handshake overtook it
 		r.Close()
@@ -168,6 +157,7 @@ func (l *Link) attach(r *ring.Link) {
 
 	l.ring, l.buffer, l.sequence, l.waiting, l.missed = r, make([]byte, ring.RecordMax), 0, false, 0
 	l.hasConnected = true
+	l.isResting.Store(false)
 	l.Report()
 	l.loop.Do(l.client.Connected)
 	l.drain(r)
@@ -243,7 +233,7 @@ func (l *Link) markAway() {
 
 // IsStarting reports whether the helper is not ready, and has been so for less than limit.
 func (l *Link) IsStarting(limit time.Duration) bool {
-	return !l.isReady && time.Since(l.awaySince) < limit
+	return !l.isReady && !l.isResting.Load() && time.Since(l.awaySince) < limit
 }
 
 // HasConnected reports whether the helper has ever connected to this meshd.
@@ -252,6 +242,7 @@ func (l *Link) HasConnected() bool { return l.hasConnected }
 // Report passes the helper's current state to Loop.SetHelper.
 func (l *Link) Report() {
 	l.state.Connected = l.ring != nil
+	l.state.Resting = l.isResting.Load()
 	l.state.Unresponsive = l.ring != nil && l.missed >= missedMax
 	l.loop.Do(func() { l.loop.SetHelper(l.name, l.state) })
 }
@@ -262,8 +253,8 @@ func (l *Link) Connected() bool { return l.ring != nil }
 // IsIdle reports whether the helper is connected, and has carried out all commands.
 func (l *Link) IsIdle() bool { return l.ring != nil && !l.waiting }
 
-// Steady reports whether the helper is connected and has not announced a restart.
-func (l *Link) Steady() bool { return l.ring != nil && l.ring != l.exiting }
+// Steady reports whether the helper rests, or is connected and has not announced a restart.
+func (l *Link) Steady() bool { return l.isResting.Load() || l.ring != nil && l.ring != l.exiting }
 
 func (l *Link) allowExit(r *ring.Link) {
 	if l.ring == r {
