@@ -46,6 +46,8 @@ type Deployment struct {
 	ids       map[string]string   // by project, of the releases for which snapshots were taken
 	unsaved   []string            // the projects of which some volume got no snapshot
 	actions   []string            // the lines that say what the operator still has to do
+
+	isUnchanged bool // the plan has no writes, so Status still holds
 }
 
 // Run takes the cluster to a goal, and records a release of each project that changes.

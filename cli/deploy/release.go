@@ -33,9 +33,14 @@ func (d *Deployment) begin(ctx context.Context, c *Change) (err error) {
 	d.removed = c.goal.Delete
 	d.Histories = map[string]*History{}
 	d.ids = map[string]string{}
-	d.Status, err = client.AskAny(s, func(host *client.Session) (*api.Status, error) { return host.Status() })
-	if err != nil {
-		return err
+
+	// Questions, copies and downloads may have taken long, and the outcome must be that at the time of the writes.
+	d.Status, d.isUnchanged = c.Status, !c.HasWrites()
+	if !d.isUnchanged {
+		d.Status, err = client.AskAny(s, (*client.Session).Status)
+		if err != nil {
+			return err
+		}
 	}
 
 	for _, st := range c.Steps {
@@ -315,6 +320,10 @@ func (d *Deployment) Finish(ctx context.Context, s *client.Session, flags WaitFl
 	awaitCopies(ctx, s, d.Status, d.Steps)
 
 	w := &waiter{WaitFlags: flags, session: s, keys: keysOfSteps(d.Steps), release: plan.SpecsOf(d.Steps)}
+	if d.isUnchanged {
+		w.known = d.Status
+	}
+
 	err := w.run(ctx)
 	if failure, isFailure := errors.AsType[*exit.Error](err); isFailure && failure.Code == exit.NeedsOperator {
 		failure.Lines = append(failure.Lines, d.waysBack(w.session)...)

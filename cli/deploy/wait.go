@@ -143,6 +143,8 @@ type waiter struct {
 	keys    []string
 	// release holds the revisions to wait for, by key. It is nil for a stop, which checks no routes.
 	release map[string]*workload.Spec
+	// known, if set, is a status since which the command has changed nothing.
+	known *api.Status
 
 	start     time.Time
 	progress  map[string]*progress

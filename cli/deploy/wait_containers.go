@@ -32,6 +32,15 @@ func (w *waiter) awaitContainers(ctx context.Context) error {
 	if len(w.keys) == 0 {
 		return nil
 	}
+
+	isPending := func(key string) bool {
+		now := client.FindWorkload(w.known, key)
+		return now == nil || !hasItsContainers(now, specs[key])
+	}
+	if w.known != nil && w.known.Cell.State != api.PhaseBooting && !slices.ContainsFunc(w.keys, isPending) {
+		w.warnOfContainers(w.known)
+		return nil
+	}
 	return w.repeat(ctx, func(ctx context.Context) ([]string, error) { return w.pollContainers(ctx, specs) })
 }
 

@@ -48,6 +48,11 @@ type Plan struct {
 	IsProvisional bool
 }
 
+// HasWrites reports whether the plan writes or deletes a workload.
+func (p *Plan) HasWrites() bool {
+	return len(p.Deletions) > 0 || slices.ContainsFunc(p.Steps, isWritten)
+}
+
 // Step is the outcome for one workload. Its Spec is complete.
 type Step struct {
 	Desired

@@ -18,7 +18,7 @@ func TestPackageRunsOptionalDaemons(t *testing.T) {
 	p.step("journal", p.enableJournal)
 	p.step("console and metrics", p.enableConsole)
 	p.step("backups", p.enableBackups)
-	p.step("virtual IPs", p.enableGateway)
+	p.step("virtual IPs", p.toggleGateway)
 	p.step("profiles", p.takeProfiles)
 	p.step("the files of the helpers", p.confineHelpers)
 	p.step("control plane", p.enableControlPlane)
@@ -79,24 +79,26 @@ func (p *packaged) enableBackups() {
 	p.on(h, "colloid backups now; colloid delete saved; colloid restore kept; colloid delete saved")
 }
 
-// enableGateway checks that gwd runs exactly while its policy needs it, and that its absence is no fault.
-func (p *packaged) enableGateway() {
+// toggleGateway checks that gwd runs exactly while its policy needs it, and that its absence is no fault.
+func (p *packaged) toggleGateway() {
 	const (
 		rests = "colloid status --verbose >/run/status; pgrep -lx gwd >>/run/status || true; ! grep gwd /run/status"
 		runs  = "pgrep -x gwd; colloid status --verbose | grep 'gwd .* connected'"
-		pool  = `printf 'interface eth0\npool 192.0.2.96/28\n' >/etc/colloid/gwd.policy`
 	)
 
 	h := p.host(1)
+	p.on(h, "cp /etc/colloid/gwd.policy .; echo >/etc/colloid/gwd.policy")
 	p.awaitOn(h, rests)
-	p.on(h, pool)
-	p.awaitOn(h, runs)
-	p.on(h, "echo >/etc/colloid/gwd.policy")
+	p.on(h, "systemctl restart colloid.target")
 	p.awaitOn(h, rests)
+	p.awaitHealthy()
 
 	p.on(h, "echo nonsense >/etc/colloid/gwd.policy")
 	p.awaitOn(h, "colloid status | grep 'gwd: the policy file is unusable'")
-	p.on(h, pool)
+	p.on(h, "echo >/etc/colloid/gwd.policy")
+	p.awaitOn(h, rests)
+
+	p.on(h, "cp gwd.policy /etc/colloid")
 	p.awaitOn(h, runs)
 	p.awaitHealthy()
 }
