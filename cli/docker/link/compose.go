@@ -287,7 +287,8 @@ func load(environment client.Environment, f client.ProjectFlags, id identity) *c
 	}
 
 	environment.Errors = io.Discard
-	project, _ := (&client.App{Environment: environment}).FindProject(o, []string{"/"}) // the program that gets the command reports it
+	a := &client.App{Environment: environment, KeepsDefinitions: true}
+	project, _ := a.FindProject(o, []string{"/"}) // the program that gets the command checks the file, and reports an error
 	return project.File
 }
 
