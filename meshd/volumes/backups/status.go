@@ -225,10 +225,17 @@ func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
 		return h.State != api.BackupDown && h.Problem == "" && !h.Overdue.IsZero() && !now.Before(h.Overdue)
 	}
 
+	// A host that fails and has seen no backup still allows the hours of a first backup, which would hide the others' deadline.
+	knowsNothing := func(h api.BackupHost) bool { return h.Problem != "" && h.Last.IsZero() }
+
 	// For each destination, the first host with such evidence decides, or else the one with the latest deadline.
 	for _, h := range hosts {
-		current := deciding[h.Destination]
-		if !confirmsOverdue(current) && (confirmsOverdue(h) || h.Overdue.After(current.Overdue)) {
+		current, isSet := deciding[h.Destination]
+		outranks := h.Overdue.After(current.Overdue)
+		if isSet && knowsNothing(h) != knowsNothing(current) {
+			outranks = knowsNothing(current) && !h.Overdue.IsZero()
+		}
+		if !confirmsOverdue(current) && (confirmsOverdue(h) || outranks) {
 			deciding[h.Destination] = h
 		}
 	}
