@@ -60,9 +60,16 @@ func cutPowerAfterARest(t *testing.T, hosts int) {
 		f.must(err, unix.Munmap(mapped), file.Close())
 
 		// By itself, the kernel keeps the page for 30 s. A sync(2) of another test can save it too, so the process must be seen.
-		time.Sleep(12 * time.Second)
-		owner := f.owner
-		f.must(expectFlushes(owner, true), owner.PowerOff())
+		// After such a sync, the volume may rest again before the power cut.
+		owner, hasFlushed := f.owner, false
+		for began := time.Now(); time.Since(began) < 12*time.Second; time.Sleep(250 * time.Millisecond) {
+			hasFlushed = hasFlushed || flushesVolume(owner)
+		}
+		if !hasFlushed {
+			t.Fatalf("no write-back process ran after a write by %s", way)
+		}
+
+		f.must(owner.PowerOff())
 		if hosts > 1 {
 			f.served(f.Running(), "degraded")
 		}
