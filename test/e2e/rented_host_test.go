@@ -28,7 +28,7 @@ func startUbuntuHost(t *testing.T) dockerHost {
 	t.Helper()
 	needDockerHostWith(t, ubuntuStore)
 	if _, err := os.Stat(cluster.NewestCompose()); err != nil {
-		t.Skip("needs the newest Compose: run .ci/install .ci/packages-soak")
+		t.Skip("needs the newest Compose: run .ci/install .ci/packages-full")
 	}
 	t.Parallel()
 

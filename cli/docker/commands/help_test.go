@@ -19,7 +19,7 @@ func helpOf(t *testing.T, condaPackage, program string) func(command string) str
 	cache, _ := os.UserCacheDir()
 	path := filepath.Join(cache, "colloid/conda", condaPackage, "bin", program)
 	if _, err := os.Stat(path); err != nil {
-		t.Skipf("needs %s: run .ci/install .ci/packages-soak", condaPackage)
+		t.Skipf("needs %s: run .ci/install .ci/packages-full", condaPackage)
 	}
 
 	return func(command string) string {
