@@ -1,7 +1,7 @@
 // Package dockerd runs a real Docker engine for a test.
 //
 // The engine has mount, PID and cgroup namespaces of its own, and never runs in the machine's network namespace. It
-// needs Debian's docker.io and iptables, and Compose v2; .ci/packages-soak lists them.
+// needs Debian's docker.io and iptables from .ci/packages-soak, and Compose v2 from .ci/packages-full.
 package dockerd
 
 import (
@@ -62,7 +62,7 @@ func Needs(t testing.TB) {
 	t.Helper()
 	testenv.Needs(t, testenv.Containers)
 	if _, err := os.Stat(daemonPath); err != nil || ComposePath() == "" {
-		t.Skip("needs Docker and Compose v2: run .ci/install .ci/packages-soak")
+		t.Skip("needs Docker and Compose v2: run .ci/install .ci/packages-full .ci/packages-soak")
 	}
 }
 

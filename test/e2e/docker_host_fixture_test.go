@@ -75,7 +75,7 @@ func needDockerHostWith(t *testing.T, store imageStore) {
 	t.Helper()
 	needHosts(t)
 	if dockerd.ComposePath() == "" {
-		t.Skip("needs Compose v2: run .ci/install .ci/packages-soak")
+		t.Skip("needs Compose v2: run .ci/install .ci/packages-full")
 	}
 	if _, err := cluster.HostImageOf(t.Context(), store.release, store.packages...); err != nil {
 		t.Fatal(err)
