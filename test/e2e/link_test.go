@@ -101,7 +101,7 @@ func (h linkedServer) moveShop() {
 
 	h.asRoot("systemctl restart " + shopUnit)
 	h.install("/etc/systemd/system/odd.service", oddUnit)
-	said = h.expectAs("root", 2, "systemctl enable odd; "+move, "through sudo", "calls /usr/libexec/docker", "compose push", "exec -d")
+	said = h.expectAs("root", 2, "systemctl enable odd; "+move, "through sudo", "calls /usr/libexec/docker", "shop push", "exec -d")
 	h.t.Log(said)
 	if strings.Contains(said, "--policy") {
 		h.t.Error("a command that may fail refuses the move")

@@ -122,9 +122,16 @@ func isSkipped(number uint16) bool {
 // Ports returns the container ports that may be asked: those that a spec publishes, and those that it or its image only exposes.
 // The edges probe the ports of routes.
 func Ports(spec *workload.Spec, ofImage []uint16) (published, exposed []uint16) {
+	// Such a port refuses a request that has not come through an edge.
+	needsProxyHeader := func(port workload.Port) bool {
+		return spec.ProxyProtocol && slices.ContainsFunc(spec.ProxyPorts(), func(p workload.Port) bool { return p.Container == port.Container })
+	}
+
 	taken := spec.RoutePorts()
 	for _, port := range spec.Ports {
 		switch {
+		case needsProxyHeader(port):
+			taken = append(taken, port.Container)
 		case port.Protocol != workload.TCP || port.Following > 0 || isSkipped(port.Container):
 		case isSkipped(port.Host):
 			taken = append(taken, port.Container)

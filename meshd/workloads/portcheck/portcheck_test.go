@@ -112,6 +112,16 @@ func TestWhichPortsAreAsked(t *testing.T) {
 	}
 }
 
+func TestAPortThatNeedsAProxyHeaderIsNotAsked(t *testing.T) {
+	spec := &workload.Spec{Runtime: workload.RuntimeOCI, ProxyProtocol: true}
+	spec.Ports = []workload.Port{{Host: 80, Container: 8080}, {Host: 81, Container: 81}}
+
+	published, exposed := Ports(spec, []uint16{8080})
+	if !slices.Equal(published, []uint16{81}) || len(exposed) > 0 {
+		t.Errorf("got %v and %v", published, exposed)
+	}
+}
+
 func TestTheLargestRecordFitsAKey(t *testing.T) {
 	r := Record{Passed: math.MaxUint64, Failed: math.MaxUint64, Failure: api.PortAnswer{Port: 65535, Status: 500}, IsOverdue: true}
 	for i := range uint16(runnerpb.CheckedPortsMax) {
