@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"maps"
 	"slices"
 
 	"colloid.net/internal/workload"
@@ -75,6 +76,20 @@ func ImageUsers(o *Orchestrator, image [32]byte) (keys []string, inRegistry bool
 
 	slices.Sort(keys)
 	return keys, inRegistry && len(keys) > 0
+}
+
+// RetryImage ends the backoff of this cell's refusals of the workloads that run an image, which it may now be able to get.
+func (o *Orchestrator) RetryImage(image [32]byte) {
+	for _, name := range slices.Sorted(maps.Keys(o.views.denials)) {
+		view := o.views.named(name)
+		if view == nil || view.spec == nil || view.spec.ImageDigest != image || o.denials.ownDenial(name) == nil {
+			continue
+		}
+
+		view.retry = denialAge{}
+		view.sweepDue = true
+		o.queue.enqueue(view)
+	}
 }
 
 // undoTarget returns the newest earlier revision that was good and has another image. If none is known to be good, it

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"crypto/sha256"
 	"testing"
 	"time"
 
@@ -44,4 +45,36 @@ func TestDenialsAreRetried(t *testing.T) {
 		refuse = false
 		until(t, w, 17*time.Minute, "the workload to run", func() bool { return running(w) == 3 })
 	}
+}
+
+// Covers: D2.
+func TestDenialOfAPushedImageEndsWhenItsHostReturns(t *testing.T) {
+	t.Parallel()
+	w := form(t, Options{Seed: 1, Cells: 2, Releases: true})
+	run(t, w, 15*time.Second)
+
+	source, target := w.Node(0), w.Node(1)
+	digest := sha256.Sum256([]byte("localhost/web"))
+	source.host.Deny = func(*workload.Spec) string { return "not on this host" }
+	target.copier.cannotCopy = true
+	target.host.Deny = func(*workload.Spec) string {
+		if target.copier.images[digest] {
+			return ""
+		}
+		return "the image is not loaded on any reachable host"
+	}
+
+	source.specify(&Fault{Key: "spread.web", Replicas: 1, Image: "localhost/web"}, func(value []byte) {
+		source.Set("spread.web", value, api.ExpectAny, nil)
+	})
+	run(t, w, 15*time.Second)
+
+	// By then the target waits a quarter of an hour between two attempts.
+	source.PowerOff()
+	run(t, w, 17*time.Minute)
+
+	target.copier.cannotCopy = false
+	source.Boot()
+	target.copier.update()
+	until(t, w, 30*time.Second, "the workload to run", func() bool { return running(w) == 1 })
 }

@@ -14,6 +14,7 @@ func (a *Assembly) registerReleases(images pushed.Config) {
 
 	images.InUse = a.ImagesInUse
 	images.Users = func(digest [32]byte) ([]string, bool) { return workloads.ImageUsers(a.Orchestrator, digest) }
+	images.Gained = a.Orchestrator.RetryImage
 	a.Images = pushed.New(a.Cell.Host(), images)
 	a.Cell.Register(a.Images.Registration())
 }

@@ -49,6 +49,8 @@ type Config struct {
 	InUse func() (needed map[[32]byte]bool, known bool)
 	// Users returns the Workloads and InRegistry of an api.PushedImage.
 	Users func(digest [32]byte) (keys []string, inRegistry bool)
+	// Gained is called when more live cells have an image than before.
+	Gained func(digest [32]byte)
 	// Keep sends a list to runnerd, and reports whether it could. It is nil on a cell that stores no images.
 	Keep func(*runnerpb.KeepImages) bool
 }
@@ -57,6 +59,7 @@ type Config struct {
 type image struct {
 	holders    map[wire.CellID]bool // including cells that are down
 	copying    map[wire.CellID]api.Fetch
+	live       int // the number of live holders at the last review
 	isNamed    bool
 	isNeeded   bool
 	shortSince clock.Instant // since when it lacks copies, or 0
@@ -231,14 +234,21 @@ func (c *Controller) publish() {
 	}
 }
 
-// review notes which images are in use, and which of them lack copies.
+// review notes which images are in use, and which of them lack or have gained copies.
 func (c *Controller) review(needed map[[32]byte]bool) {
-	for digest, i := range c.images {
+	for _, digest := range sortedDigests(c.images) {
+		i := c.images[digest]
 		i.isNeeded, i.isNamed = needed[digest]
 		if len(i.holders)+len(i.copying) == 0 && !i.isNeeded {
 			delete(c.images, digest)
 			continue
 		}
+
+		live := len(c.Holders(digest))
+		if live > i.live {
+			c.config.Gained(digest)
+		}
+		i.live = live
 
 		with, without := c.rank(digest)
 		if i.isNeeded && len(with) < Copies && len(without) > 0 {

@@ -33,8 +33,9 @@ func newFixture(self wire.CellID, holders []wire.CellID, dead wire.CellID) *fixt
 	}
 
 	f.controller = New(f, Config{
-		InUse: func() (map[[32]byte]bool, bool) { return map[[32]byte]bool{digest: true}, true },
-		Users: func([32]byte) ([]string, bool) { return []string{"spread.web"}, f.inRegistry },
+		InUse:  func() (map[[32]byte]bool, bool) { return map[[32]byte]bool{digest: true}, true },
+		Users:  func([32]byte) ([]string, bool) { return []string{"spread.web"}, f.inRegistry },
+		Gained: func([32]byte) {},
 		Keep: func(list *runnerpb.KeepImages) bool {
 			f.keeps = len(list.Images) > 0
 			f.fetches = f.keeps && list.Images[0].Fetch
