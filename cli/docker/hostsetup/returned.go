@@ -35,7 +35,7 @@ func (r *removal) checkReturned(ctx context.Context, s *client.Session) (refusal
 			refusals = append(refusals, accept.Refusal{Kind: accept.Exported, Object: v.Name, Cause: cause, Remedy: "See `colloid volumes`."})
 		}
 		if len(stale) > 0 {
-			refusals = append(refusals, accept.Refusal{Kind: accept.Exported, Object: v.Name, Cause: r.describeExport(v.Name, stale)})
+			refusals = append(refusals, accept.Refusal{Kind: accept.Exported, Object: v.Name, Cause: r.describeExport(v.Name, stale, returned)})
 		}
 	}
 	return refusals, nil
@@ -75,10 +75,15 @@ func (r *removal) hasGroup(name string) bool {
 }
 
 // describeExport returns the refusal for some volumes of a group, with the commands that give their files to Docker.
-func (r *removal) describeExport(group string, members []string) string {
+func (r *removal) describeExport(group string, members []string, returned movedlist.Returned) string {
+	cause := "Docker lacks the current files of " + strings.Join(members, ", ")
+	if slices.ContainsFunc(members, func(volume string) bool { return returned[volume] != "" }) {
+		cause += ", which have changed since `colloid volumes detach` copied them back"
+	}
+
 	archive := group + ".tar"
 	lines := []string{
-		"Docker lacks the current files of " + strings.Join(members, ", "),
+		cause,
 		"  To copy them back, run these commands:",
 		"    " + cmdline.Format("colloid volumes export %s %s", group, archive),
 	}
