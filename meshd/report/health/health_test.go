@@ -82,3 +82,14 @@ func FuzzParseRecord(f *testing.F) {
 		}
 	})
 }
+
+func TestMergedAlarmRepeatsNoHint(t *testing.T) {
+	short := api.AlarmDiskFull.Critical("one disk is full", "Free some space.")
+	long := api.AlarmDiskFull.Critical("another disk is full", "Free some space. Check the inodes too.")
+
+	for _, alarms := range [][]api.Alarm{{short, long}, {long, short}} {
+		if got := merged(alarms)[0].Hint; got != long.Hint {
+			t.Errorf("the hint is %q, want %q", got, long.Hint)
+		}
+	}
+}

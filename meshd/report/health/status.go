@@ -61,10 +61,10 @@ func merged(alarms []api.Alarm) []api.Alarm {
 	return result
 }
 
-// joined appends a clause to a text, unless that would repeat it.
+// joined appends a clause to a text, unless one of them contains the other.
 func joined(text, separator, clause string) string {
 	switch {
-	case text == "":
+	case strings.Contains(clause, text):
 		return clause
 	case strings.Contains(text, clause):
 		return text
