@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -206,9 +207,18 @@ func TestAnInterruptedRestoreWithoutUndoMountsNothing(t *testing.T) {
 	f.fill("large", 30)
 
 	command := []string{"volume", "restore", "db", "--from", id, "--yes", "--no-undo"}
+
+	// A workload that cannot handle its signal stops slowly, which leaves time between the two downloads.
+	for pid := range f.owner.Running("hello") {
+		f.must(unix.Kill(pid, unix.SIGSTOP))
+	}
 	restore := f.background(f.Cells[0], command...)
 	f.awaitLine(restore, "downloaded again")
+
+	hidden := filepath.Join(t.TempDir(), "pack")
+	f.must(shellIn(f.destination, "pack=$(ls -t $(find data -size +5M) | head -1); echo $pack >"+hidden+".name; mv $pack "+hidden))
 	f.failRestore(restore, "/segments.tar")
+	f.must(shellIn(f.destination, "mv "+hidden+" $(cat "+hidden+".name)"))
 
 	f.awaitOutput(f.Cells[0], "interrupted", "volumes")
 	if len(f.owner.Running("hello")) > 0 {

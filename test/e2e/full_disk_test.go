@@ -24,6 +24,12 @@ END
 systemctl -q enable filler; sync -f /etc; systemctl start filler
 until [ $(stat -f -c %f /) -lt 32768 ]; do sleep 0.1; done`
 
+// startUpload returns when a long write is under way. The file first takes as many blocks as it can get, so that the file system
+// cannot refuse the write when it learns of the full disk.
+const startUpload = `touch upload; fallocate --keep-size -l 600M upload || true
+dd if=/dev/urandom of=upload bs=1M count=600 conv=notrunc oflag=dsync >/dev/null 2>&1 &
+until [ $(stat -c %s upload) -gt 4000000 ]; do sleep 0.1; done`
+
 const (
 	isVolumeMounted = "grep -q shop-data-0/live /proc/mounts"
 	overwriteTable  = "timeout 90 dd if=/dev/urandom of=table bs=1M count=100 conv=notrunc,fsync"
@@ -75,7 +81,7 @@ func rootFillsTheDisks(t *testing.T, hosts int) {
 	// A busy volume has accepted writes for which the disk then has no space, not even in the replay after a power cut.
 	l.step("a power cut", func() {
 		l.on(owner, inData("echo newest >marker; sync -f ."))
-		l.fillEndingWith(owner, inData("dd if=/dev/urandom of=upload bs=1M count=600 oflag=dsync >/dev/null 2>&1 & sleep 0.5"))
+		l.fillEndingWith(owner, inData(startUpload))
 		l.awaitAlarm(owner, "takes no writes")
 
 		l.check(l.hosts.Each(func(h *cluster.Host) error { return h.PowerOff() }))
