@@ -99,7 +99,7 @@ type App struct {
 	project       localProject
 	remote        remote
 	localMode     trustMode
-	pushed        PushedImages
+	pushedBase    string // the last element of the PushedImages; "" until it is needed
 	waiting       waiting
 	consents      map[string][]string // see consentsName; nil until it is needed
 	allowed       sync.Map            // see AllowedPaths

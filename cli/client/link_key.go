@@ -100,7 +100,6 @@ func (a *App) EnsureLinkKey() error {
 		return err
 	}
 
-	a.pushed = ""
 	a.removeFormerRecords()
 	return nil
 }

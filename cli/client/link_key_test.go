@@ -18,7 +18,7 @@ func TestRootFallsBackToTheLinksKeyAndRecords(t *testing.T) {
 
 	variables := map[string]string{"HOME": t.TempDir(), "COLLOID_DIR": t.TempDir()}
 	newApp := func(isRoot bool) *App {
-		return &App{Root: isRoot, Variable: func(name string) string { return variables[name] }}
+		return &App{Root: isRoot, pushedBase: "cluster-1", Variable: func(name string) string { return variables[name] }}
 	}
 	signer := func(isRoot bool) (key trust.Key) {
 		if private, err := OperatorKey(newApp(isRoot)); err == nil {
@@ -30,16 +30,18 @@ func TestRootFallsBackToTheLinksKeyAndRecords(t *testing.T) {
 	// An earlier version has left a key, a consent and a record in root's home.
 	a := newApp(true)
 	home := a.configDirectory()
-	record := func() Record[string] {
-		return recordIn[string](PushedImages(filepath.Join(a.recordDirectory(), pushedName, "cluster-1")), "web")
-	}
+	record := func() Record[string] { return recordIn[string](a.PushedImages(), "web") }
 	check(record().Save(new("pushed")))
 	check(writeLinkKey(home))
 	a.consents = map[string][]string{"/srv/shop": {"/srv/shop.env"}}
 	check(a.saveConsents())
 	own := signer(true)
 
-	check(a.EnsureLinkKey())
+	check(newApp(true).EnsureLinkKey())
+	if record().Load() == nil {
+		t.Error("a command that was running has lost a record")
+	}
+
 	link, err := LinkPublicKey(a)
 	check(err)
 	if signer(true) != own || own == link {

@@ -83,32 +83,38 @@ const pushedName = "pushed"
 // PushedImages is the directory with the records of one cluster. It is empty if there is no place for them.
 type PushedImages string
 
-// PushedImages returns the records of the selected cluster.
+// PushedImages returns the records of the selected cluster. Do not keep the result: another command may create the link's key,
+// which moves the records.
 func (a *App) PushedImages() PushedImages {
-	if a.pushed != "" {
-		return a.pushed
-	}
-
 	directory := a.recordDirectory()
 	if directory == "" {
 		return ""
 	}
 
+	if a.pushedBase == "" {
+		cluster, err := a.askClusterName()
+		if err != nil {
+			return ""
+		}
+		a.pushedBase = "cluster-" + url.QueryEscape(cluster)
+	}
+	return PushedImages(filepath.Join(directory, pushedName, a.pushedBase))
+}
+
+func (a *App) askClusterName() (string, error) {
 	s, err := a.Dial()
 	if err != nil {
-		return ""
+		return "", err
 	}
 	defer s.Close()
 
-	var status api.Status
 	if s.link != nil {
-		status.Cell.Cluster = s.Cluster()
-	} else if s.Call(api.CodeStatus, []byte{0}, &status) != nil {
-		return ""
+		return s.Cluster(), nil
 	}
 
-	a.pushed = PushedImages(filepath.Join(directory, pushedName, "cluster-"+url.QueryEscape(status.Cell.Cluster)))
-	return a.pushed
+	var status api.Status
+	err = s.Call(api.CodeStatus, []byte{0}, &status)
+	return status.Cell.Cluster, err
 }
 
 // WithTag returns an image's name with its default tag, unless it has one.

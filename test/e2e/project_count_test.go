@@ -19,12 +19,11 @@ const countedProject = `services:
 volumes: {data: {}}
 `
 
-// deployFive deploys five projects, beginning with a number. The very first goes alone, because it creates the link's key.
+// deployFive deploys five projects, beginning with a number.
 const deployFive = `for n in $(seq %[1]d $((%[1]d + 4))); do
 	mkdir -p p$n/conf; echo a >p$n/conf/a; cp ~admin/compose.yaml p$n
 	[ $n = %[1]d ] || sed -i 's|"data:/data", ||' p$n/compose.yaml
 	(cd p$n; colloid up -d) &
-	[ $n != 1 ] || wait
 done
 wait
 test $(colloid ps --all-projects | grep -c '^p[0-9]*-web') = $((%[1]d + 4))`
