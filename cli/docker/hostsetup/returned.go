@@ -77,8 +77,9 @@ func (r *removal) hasGroup(name string) bool {
 // describeExport returns the refusal for some volumes of a group, with the commands that give their files to Docker.
 func (r *removal) describeExport(group string, members []string, returned movedlist.Returned) string {
 	cause := "Docker lacks the current files of " + strings.Join(members, ", ")
-	if slices.ContainsFunc(members, func(volume string) bool { return returned[volume] != "" }) {
-		cause += ", which have changed since `colloid volumes detach` copied them back"
+	changed := slices.DeleteFunc(slices.Clone(members), func(volume string) bool { return returned[volume] == "" })
+	if len(changed) > 0 {
+		cause += "\n  The files of " + strings.Join(changed, ", ") + " have changed since `colloid volumes detach` copied them back."
 	}
 
 	archive := group + ".tar"
