@@ -233,7 +233,8 @@ func (set *Set) describeHost(p setProposal) (lines []string) {
 		count += len(m.survey.own)
 	}
 	if count > 0 {
-		lines = append(lines, "remove Docker's "+output.Counted(count, "container")+" once Colloid runs "+set.choose("the project", "their projects"))
+		lines = append(lines, "remove Docker's "+output.Counted(count, "container")+" once Colloid runs "+set.choose("the project", "their projects")+
+			", and save each in an image first")
 	}
 	return append(lines, "take the containers' names with placeholders, so that Docker cannot start a project on its old data")
 }

@@ -83,7 +83,7 @@ func (set *Set) summarizeHost(p setProposal, directories []live.Candidate) []str
 	return slices.Concat(lines,
 		listing("mount the volumes on their directories, and set the present ones aside: ", paths),
 		listing("show the current data, read-only, in Docker's volumes: ", dockerVolumes),
-		[]string{"replace Docker's containers with placeholders"})
+		[]string{"save each of Docker's containers in an image, and replace it with a placeholder"})
 }
 
 func (set *Set) summarizeLosses(p setProposal, directories []live.Candidate, outside map[*Move][]string) (lines []string) {
