@@ -123,7 +123,7 @@ func growAlone(f hostsFixture, beforeAdding func(add string)) {
 	f.shell("tar -cf - box.tar compose.yaml | ssh root@host1 tar -xf -")
 	f.on(server, "echo '# private' >>/etc/colloid/notifyd.policy; colloid images load box.tar; colloid up -d")
 
-	add := "colloid cells add " + f.allowSecondHost()
+	add := "colloid cells add " + f.allowOtherHosts()[0]
 	beforeAdding(add)
 	f.on(server, add+"; test $(colloid cells | grep -c alive) = 2; ! ls -d /var/tmp/colloid*")
 

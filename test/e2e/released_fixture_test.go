@@ -76,12 +76,15 @@ func (u *upgraded) setUp(packages string) {
 			'registry PRIVATE { private true; ca /etc/registries.pem }'`))
 }
 
-// allowSecondHost lets root log in to the second host, and returns that login.
-func (f hostsFixture) allowSecondHost() string {
+// allowOtherHosts lets root of the first host log in to the others, and returns those logins.
+func (f hostsFixture) allowOtherHosts() (logins []string) {
 	f.t.Helper()
 	key := f.on(f.host(1), "ssh-keygen -qt ed25519 -N '' -f .ssh/id_ed25519; echo StrictHostKeyChecking no >.ssh/config; cat .ssh/id_ed25519.pub")
-	f.on(f.host(2), "echo '"+key+"' >>.ssh/authorized_keys")
-	return "root@" + f.host(2).Address.String()
+	for _, h := range f.hosts.All[1:] {
+		f.on(h, "echo '"+key+"' >>.ssh/authorized_keys")
+		logins = append(logins, "root@"+h.Address.String())
+	}
+	return logins
 }
 
 // logInDocker installs Compose, and gives Docker the only login for the private registry.
