@@ -102,7 +102,7 @@ func TestUpgradeOfThreeHosts(t *testing.T) {
 
 	u.step("upgrade the rest with one command", func() {
 		u.withoutRestart(func() { u.asRoot(upgradeCommand, "0.0.2, unchanged") })
-		u.same("the versions", u.onAll("dpkg-query -Wf '${Version}' colloid"), "0.0.2\n0.0.2\n0.0.2")
+		u.same("the versions", u.onAll("dpkg-query -Wf '${Version}' colloid"), "0.0.2-1\n0.0.2-1\n0.0.2-1")
 		u.in("trio", "echo TAG=2 >.env; colloid up --wait")
 		cutPowerOf(u.host(2), "2")
 	})
