@@ -15,8 +15,7 @@ import (
 // edgeTimeout is how long an edge may take to appear in the status after host policy has turned it on.
 const edgeTimeout = 10 * time.Second
 
-const edgeRemedy = "  To serve routes on ports 80 and 443, free those ports, and run:\n" +
-	"  colloid cluster policy add edged 'listen http :80' 'listen https :443'"
+const edgeRemedy = "  To serve routes, stop any server outside Colloid that has port 80 or 443, and run:\n  " + plan.EdgeCommand
 
 // checkEdge reports the routes that nothing would serve, because no host is an edge. With mustServe, a new route is an error. An
 // old one only gets a warning, so that its service can still be updated.
@@ -63,7 +62,7 @@ func (c *Change) hasEdge(ctx context.Context, waits bool) bool {
 	var found bool
 	_ = c.session.Await(ctx, func() (bool, error) { // found has the result
 		status, err := c.session.Status()
-		found = err != nil || (status.Ingress != nil && len(status.Ingress.Edges) > 0)
+		found = err != nil || plan.HasEdge(status)
 		return found || !waits, nil
 	})
 	return found

@@ -8,7 +8,14 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 )
+
+// EdgeCommand makes all hosts edges.
+const EdgeCommand = "colloid cluster policy add edged 'listen http :80' 'listen https :443'"
+
+// HasEdge reports whether any host is an edge, even one that is down.
+func HasEdge(status *api.Status) bool { return status.Ingress != nil && len(status.Ingress.Edges) > 0 }
 
 // chooseDirect decides whether a proxy gets its clients without the edge. Only a new proxy does so unasked, because the rules of a
 // deployed one may rely on the addresses that it sees.
@@ -70,9 +77,16 @@ func checkOtherDirectProxy(j *judge, st *Step) []string {
 	for _, key := range slices.Sorted(maps.Keys(j.after)) {
 		proxy := FindStep(j.Steps, nameOf(key))
 		isDefinedHere := proxy != nil && proxy.Origin.isFile()
-		if spec := j.after[key]; spec.IsDirectProxy() && !isDefinedHere {
-			return fault("%s: %s\n  %s", st.Name(), cmdline.BehindDirectProxy(nameOf(key)), cmdline.EdgeAdvice(spec.Project))
+		spec := j.after[key]
+		if !spec.IsDirectProxy() || isDefinedHere {
+			continue
 		}
+
+		advice := cmdline.EdgeAdvice(spec.Project)
+		if !HasEdge(j.view.Status) {
+			advice += "\n  No host is an edge yet, so then run `" + EdgeCommand + "`."
+		}
+		return fault("%s: %s\n  %s", st.Name(), cmdline.BehindDirectProxy(nameOf(key)), advice)
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"colloid.net/cli/accept"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 )
 
 const (
@@ -59,6 +60,19 @@ func TestARouteIsRefusedBesideADirectProxy(t *testing.T) {
 		p := Make(viewWithDirectProxy(t), goal)
 		if has(p, CodeDirectProxy) != (test.says != "") || !strings.Contains(messagesOf(p), test.says) {
 			t.Errorf("%s with %v: got\n%s", test.file, test.accepted, messagesOf(p))
+		}
+	}
+}
+
+// A server whose proxy had the ports during `colloid init` has no edge.
+func TestRefusalBesideADirectProxyAlsoAsksForAMissingEdge(t *testing.T) {
+	for _, edges := range [][]api.Edge{nil, {{}}} {
+		view := viewWithDirectProxy(t)
+		view.Status.Ingress = &api.Ingress{Edges: edges}
+
+		said := messagesOf(Make(view, goalOf(t, routedSite)))
+		if strings.Contains(said, "policy add edged") != (edges == nil) {
+			t.Errorf("with %d edges, the refusal is:\n%s", len(edges), said)
 		}
 	}
 }

@@ -92,7 +92,7 @@ func (m *Move) checkRoot(ctx context.Context, _ *client.Session, _ *proposal) ([
 // checkEdge proposes an edge for the project's routes, and refuses one that could not start.
 func (m *Move) checkEdge(_ context.Context, _ *client.Session, p *proposal) ([]accept.Refusal, error) {
 	hasRoutes := slices.ContainsFunc(p.change.Steps, func(st *plan.Step) bool { return len(st.Spec.Ingress) > 0 })
-	p.needsEdge = hasRoutes && !hasEdge(p.change.Status)
+	p.needsEdge = hasRoutes && !plan.HasEdge(p.change.Status)
 	if !p.needsEdge {
 		return nil, nil
 	}

@@ -17,7 +17,6 @@ import (
 	"colloid.net/cli/plan"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 )
 
 // unfinished returns the journals of the other projects whose moves the command finishes: those of its own project's set, and those
@@ -83,7 +82,7 @@ func (set *Set) completeRelease(ctx context.Context, s *client.Session) {
 	}
 
 	needsEdge := slices.ContainsFunc(set.entries(), func(j *journal) bool { return j != nil && j.NeedsEdge })
-	if needsEdge && !hasEdge(state.status) {
+	if needsEdge && !plan.HasEdge(state.status) {
 		command := append([]string{"cluster", "policy", "add", "edged"}, edgePolicy...)
 		if err := set.app.Run(ctx, append(command, "--yes")...); err != nil {
 			remedy := "  On the machine where you ran init, run `" + cmdline.Format("colloid cluster policy add edged %s", edgePolicy) + "`."
@@ -101,8 +100,6 @@ func (set *Set) completeRelease(ctx context.Context, s *client.Session) {
 func (set *Set) leaveIncomplete(cause error) {
 	set.incomplete = append(set.incomplete, &exit.Error{Code: exit.Failed, Lines: []string{cause.Error()}, Cause: cause})
 }
-
-func hasEdge(status *api.Status) bool { return status.Ingress != nil && len(status.Ingress.Edges) > 0 }
 
 func (m *Move) remark(format string, arguments ...any) {
 	m.remarks = append(m.remarks, fmt.Sprintf(format, arguments...))
