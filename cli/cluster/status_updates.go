@@ -14,7 +14,7 @@ func printUpdates(w io.Writer, status *api.Status) {
 	var projects []string
 	for _, note := range status.Updates {
 		if note.IsNightly {
-			projects = append(projects, fmt.Sprintf("%s (checked %s)", output.Printable(note.Project), note.Checked.Local().Format("2006-01-02 15:04")))
+			projects = append(projects, fmt.Sprintf("%s (last run %s)", output.Printable(note.Project), note.Checked.Local().Format("2006-01-02 15:04")))
 		}
 	}
 

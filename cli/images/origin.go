@@ -1,6 +1,7 @@
 package images
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -148,6 +149,11 @@ func RemedyFor(name string, cause operator.Cause) string {
 		return "\n  To allow plain HTTP for the registry, run `" + policy("http true") + "`."
 	}
 	return ""
+}
+
+// RegistryFailure says why a host has offered a loaded image in place of the registry's image of a name, with a remedy.
+func RegistryFailure(name string, loaded *operator.Resolved) string {
+	return cmp.Or(loaded.Failure, "its registry has not supplied it") + RemedyFor(name, loaded.Cause)
 }
 
 // RegistryOf returns the registry in the name of an image. Docker Hub is docker.io.

@@ -120,7 +120,7 @@ func (r *tagReport) check(ctx context.Context, tags *TagResolver, name string, s
 	case err != nil:
 		r.failures = append(r.failures, fmt.Sprintf("cannot check %s of %s: %v", spec.Image, name, err))
 	case current.Loaded:
-		r.failures = append(r.failures, fmt.Sprintf("cannot check %s of %s: no registry has supplied it", spec.Image, name))
+		r.failures = append(r.failures, fmt.Sprintf("cannot check %s of %s: %s", spec.Image, name, RegistryFailure(spec.Image, current)))
 	case !pushed.IsSame(client.ImageDigest(spec), current.Digest):
 		r.outdated = append(r.outdated, OutdatedImage{spec.Project, name, spec.Image, client.ImageDigest(spec), current.Digest})
 	default:

@@ -41,10 +41,7 @@ func (r *run) findImages(ctx context.Context) (failures []string, err error) {
 		return nil, err
 	}
 
-	followsTag := func(key string, spec *workload.Spec) bool {
-		return r.history.Stored[key] != nil && spec.Marks.Source == workload.SourceTag
-	}
-	outdated, failures, err := images.FindOutdated(ctx, r.session, followsTag)
+	outdated, failures, err := images.FindOutdated(ctx, r.session, r.followsTag)
 	if err != nil {
 		return nil, err
 	}
@@ -58,6 +55,10 @@ func (r *run) findImages(ctx context.Context) (failures []string, err error) {
 		}
 	}
 	return failures, nil
+}
+
+func (r *run) followsTag(key string, spec *workload.Spec) bool {
+	return r.history.Stored[key] != nil && spec.Marks.Source == workload.SourceTag
 }
 
 // checkMarks refuses a project that an earlier version has deployed. Its specs do not record whether the file names a tag or pins

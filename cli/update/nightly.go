@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/asroot"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/images"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -54,6 +55,16 @@ func (r *run) switchNightly(ctx context.Context) error {
 	if err := r.ensureRights(ctx); err != nil {
 		return err
 	}
+
+	// A registry may fail only for now, so that is no reason to refuse.
+	_, failures, err := images.FindOutdated(ctx, r.session, r.followsTag)
+	if err != nil {
+		return err
+	}
+	for _, failure := range failures {
+		r.app.Talk("warning: %s", failure)
+	}
+
 	if !r.NoRehearsal {
 		if err := r.tryCopy(ctx); err != nil {
 			return err

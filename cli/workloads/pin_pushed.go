@@ -114,8 +114,7 @@ func (d *draft) choosePushed(record *client.PushedImage, previous *workload.Spec
 // the operator has accepted that, or if it would have done so when the service was deployed.
 func (d *draft) chooseUnanswered(previous *workload.Spec, loaded *operator.Resolved, err error) error {
 	if err == nil {
-		failure := cmp.Or(loaded.Failure, "its registry has not supplied it")
-		err = fmt.Errorf("cannot resolve image %s: %s%s", d.Spec.Image, failure, images.RemedyFor(d.Spec.Image, loaded.Cause))
+		err = fmt.Errorf("cannot resolve image %s: %s", d.Spec.Image, images.RegistryFailure(d.Spec.Image, loaded))
 	}
 
 	isTraced := d.pushed != nil && d.pushed.Origin == client.OriginTraced

@@ -100,3 +100,25 @@ func TestMovedServiceFollowsItsTag(t *testing.T) {
 		t.Errorf("its image has the source %v", source)
 	}
 }
+
+// The host offers its own copy of a moved image when the registry fails.
+func TestCheckOfAMovedImageNamesTheRegistrysFailure(t *testing.T) {
+	d, _ := imageShop{isPulled: true}.start(t)
+	d.moveWith().ExpectError(t, exit.OK, "has moved")
+
+	d.Runnerd.Registry = needsLogin
+	d.RunWith("", d.variables, "images", "outdated").ExpectError(t, exit.Failed, "cannot check", needsLogin.Text, "colloid images login")
+}
+
+func TestNightlyUpdatesWarnOfARegistryThatFails(t *testing.T) {
+	const warning = "warning: cannot check"
+	if said := updatableHost(t).update("--nightly", "--no-rehearsal"); strings.Contains(said, warning) {
+		t.Errorf("the registry works, but it says:\n%s", said)
+	}
+
+	h := updatableHost(t)
+	h.Runnerd.Registry = needsLogin
+	if said := h.update("--nightly", "--no-rehearsal"); !strings.Contains(said, warning) || !strings.Contains(said, "this host updates site") {
+		t.Errorf("the registry needs a login, but it says:\n%s", said)
+	}
+}
