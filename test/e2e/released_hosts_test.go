@@ -45,7 +45,7 @@ func TestMixedPairOfHosts(t *testing.T) {
 
 	u.asRoot("ln -s /opt/new/colloid /usr/local/bin")
 	u.in("pair", "echo TAG=2 >.env; colloid up --wait")
-	moveTo("host1", "host2", "2") // the old host runs what today's CLI has deployed
+	moveTo("host1", "host2", "2") // the old host runs the version that today's CLI has deployed
 	u.asRoot(byCron("cd /srv/pair && /opt/new/colloid down && /opt/new/colloid pull && /opt/new/colloid up -d"))
 
 	u.withoutRestart(func() { u.asRoot(upgradeCommand, "0.0.2, unchanged") })
@@ -107,7 +107,7 @@ func TestUpgradeOfThreeHosts(t *testing.T) {
 		cutPowerOf(u.host(2), "2")
 	})
 
-	u.step("roll back to what the release has deployed", func() {
+	u.step("roll back to the project's first release", func() {
 		u.in("trio", "colloid rollback trio 1 --with-data --yes --wait")
 		u.awaitWords("trio", "colloid exec -T web cat /data/log /libs/tag", "first host3 1")
 	})
