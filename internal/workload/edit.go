@@ -72,6 +72,10 @@ func (s *Spec) Yields() bool {
 	return s.hasEditRecord() && s.Edit.Base != 0 && s.Edit.Base == s.Unedited().Digest()
 }
 
+// stopYielding is called for a change that a later one may undo. Edit.Base would then match again, and the later change would be
+// taken for the edit.
+func (s *Spec) stopYielding() { s.Edit.Base = 0 }
+
 // DiffersOnlyInEdit reports whether two specs are equal apart from their edits. A nil spec matches none.
 func DiffersOnlyInEdit(a, b *Spec) bool {
 	if a == nil || b == nil || !a.hasEditRecord() && !b.hasEditRecord() {

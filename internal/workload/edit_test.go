@@ -155,3 +155,24 @@ func TestRollbackKeepsCertificates(t *testing.T) {
 		t.Errorf("the files are %q", old.Names())
 	}
 }
+
+func TestAChangeThatRestoresTheBaseDoesNotYield(t *testing.T) {
+	release := specWithFiles()
+	release.ScaleTo(1)
+	edited := release.Edited([32]byte{2}, true)
+
+	unchanged := new(*edited)
+	unchanged.ScaleTo(1)
+	if !reflect.DeepEqual(unchanged, edited) {
+		t.Errorf("scaling to the same number has changed the spec: %+v", unchanged.Edit)
+	}
+
+	scaled := new(*edited)
+	scaled.ScaleTo(2)
+	for name, spec := range map[string]*Spec{"scaled": scaled, "stopped": Stopped(edited)} {
+		spec.ScaleTo(1)
+		if spec.Yields() || !spec.HasEdit() {
+			t.Errorf("%s and back: yields is %t, with the edit %+v", name, spec.Yields(), spec.Edit)
+		}
+	}
+}

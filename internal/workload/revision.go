@@ -11,7 +11,7 @@ func RolledBack(old, current *Spec) *Spec {
 	}
 
 	spec.takeState(current)
-	spec.Edit.Base = 0 // a rollback yields to no other write
+	spec.stopYielding()
 	spec.Replicas = current.Replicas
 	spec.EveryCell = current.EveryCell
 	return spec

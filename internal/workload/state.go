@@ -131,6 +131,10 @@ func (s *Spec) takeState(other *Spec) {
 
 // SetReplicas sets the number of replicas, and forgets the number from before a stop.
 func (s *Spec) SetReplicas(replicas uint16, everyCell bool) {
+	if replicas != s.Replicas || everyCell != s.EveryCell {
+		s.stopYielding()
+	}
+
 	s.Replicas = replicas
 	s.EveryCell = everyCell
 	s.Stop = Stop{LastCells: s.LastCells}
@@ -143,6 +147,7 @@ func (s *Spec) ScaleTo(replicas uint16) { s.SetReplicas(replicas, false) }
 func Stopped(running *Spec) *Spec {
 	spec := new(*running)
 	if spec.Replicas > 0 {
+		spec.stopYielding()
 		spec.StoppedReplicas = spec.Replicas
 		spec.StoppedEveryCell = spec.EveryCell
 		spec.Replicas = 0
