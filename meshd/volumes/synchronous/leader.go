@@ -35,7 +35,7 @@ type leader struct {
 	fastAt clock.Instant // when its disk was last no reason to leave
 
 	move
-	stalled move // the last move that has ended for lack of progress
+	stalled move // the last move whose destination has not taken over
 }
 
 // updateLeader plans the replica set and the next owner. The plan outlasts the leadership until another cell is known to
@@ -50,7 +50,8 @@ func (g *group) updateLeader() {
 	case !g.local.Leading:
 		return
 	case g.lead == nil || g.lead.term != g.local.Term:
-		g.lead = &leader{group: g, term: g.local.Term, elected: now, answers: map[wire.CellID]clock.Instant{}, mountsOK: now, fastAt: now}
+		g.lead = &leader{group: g, term: g.local.Term, elected: now, answers: map[wire.CellID]clock.Instant{}, mountsOK: now, fastAt: now,
+			stalled: g.lead.failedMove()}
 		g.log(controller.LevelInfo, "leading a volume", "term", g.local.Term, "reason", "a majority of its voters has elected this host")
 	}
 

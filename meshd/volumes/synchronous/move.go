@@ -87,12 +87,35 @@ func (l *leader) makesProgress() bool {
 	return l.since(l.progressed) < progressTimeout
 }
 
-// isDestinationReady reports whether the destination is a voter that has caught up and has the images.
+// failedMove returns the value of stalled for the owner's next term. l may be nil.
+//
+// A destination that stands for election ends the owner's term, even if it loses. A sick disk ends terms too, and then the
+// destination is not at fault.
+func (l *leader) failedMove() move {
+	switch {
+	case l == nil:
+		return move{}
+	case l.handingOver && !l.isEvacuation:
+		return move{destination: l.destination, progressed: l.host.Now().Add(-progressTimeout)}
+	}
+	return l.stalled
+}
+
+// isDestinationReady reports whether the destination is a voter that has caught up, has the images and can win an election.
 func (l *leader) isDestinationReady() bool {
 	m := l.memberOn(l.destination)
 	hasData := m.GetVoter() && m.Responding && l.isClose(m)
 	isDue := l.since(l.decided) >= moveDelay || l.isShuttingDown() // a shutdown stops the workload in any case
-	return hasData && isDue && l.volumes.IsPrepared(l.demand, l.destination)
+	return hasData && isDue && l.canBeElected() && l.volumes.IsPrepared(l.demand, l.destination)
+}
+
+// canBeElected reports whether the destination can expect a majority of the votes. blockd learns of a new replica from meshd, so
+// a voter whose meshd is down follows the owner, but may not talk to the destination.
+func (l *leader) canBeElected() bool {
+	return quorumOf(l.local).isMajority(func(m *blockpb.Member) bool {
+		cell := wire.CellID(m.Cell)
+		return cell == l.self || cell == l.destination || (m.Responding && l.alive(cell))
+	})
 }
 
 // isClose reports whether a member has all the data, or will have it soon after the writes have stopped. A slow disk is

@@ -74,3 +74,39 @@ func TestAHandoverEndsOnlyWithoutProgress(t *testing.T) {
 		t.Errorf("the volume moves to %d, want another replica", got)
 	}
 }
+
+func TestAHandoverThatCostsTheTermIsNotRepeatedAtOnce(t *testing.T) {
+	c := drained(t, true)
+	reelected := c.status(1, 1, 1, 2, 3)
+	reelected.Term += 2
+	c.c.HelperStatus(reelected)
+	c.wait(3 * time.Second)
+
+	if got := c.movingTo(); got != 3 {
+		t.Errorf("the volume moves to %d, want the replica that has not failed to take over", got)
+	}
+}
+
+func TestAHandoverWaitsUntilItsDestinationCanWin(t *testing.T) {
+	c := newCell(t, 4)
+	c.settle(1)
+	c.kill(3)
+	c.kill(4)
+	c.members[1].Closed = true
+	c.target = 2
+
+	// On cell 3, only meshd is down.
+	s := c.status(1, 1, 1, 2, 3, 4)
+	s.Members[2].Responding, s.Members[2].Current = true, true
+	c.c.HelperStatus(s)
+	c.wait(3 * time.Second)
+	if c.command.Transfer != 0 || !c.command.Mount {
+		t.Fatalf("the workload is stopped for a destination with two of four votes: %v", c.command)
+	}
+
+	c.members[3].State, c.members[3].InService = c.members[2].State, true
+	c.wait(3 * time.Second)
+	if c.command.Transfer != 102 {
+		t.Errorf("no handover begins with three of four votes: %v", c.command)
+	}
+}
