@@ -269,7 +269,11 @@ func (c *Controller) volumeOf(key string, slot uint16) (Volume, Kind) {
 		name = c.specs[key].VolumeGroup(key, slot)
 	}
 
-	kind := u.kind
+	return c.volumeNamed(name, u.kind)
+}
+
+// volumeNamed returns the volume with a name, or nil. It has the given kind, unless only one of the other kind exists.
+func (c *Controller) volumeNamed(name string, kind Kind) (Volume, Kind) {
 	if c.Exists(kind.other(), name) && !c.Exists(kind, name) {
 		kind = kind.other()
 	}
@@ -289,6 +293,14 @@ func (c *Controller) Owner(key string, slot uint16) (owner wire.CellID, ok bool)
 		owner, _ = v.Owner()
 	}
 	return owner, owner != 0
+}
+
+// OwnerFor is like Owner for the volumes of a revision that is no longer in effect. It returns 0 if they have no owner.
+func (c *Controller) OwnerFor(key string, slot uint16, revision *workload.Spec) (owner wire.CellID) {
+	if v, _ := c.volumeNamed(revision.VolumeGroup(key, slot), kindOf(revision)); v != nil {
+		owner, _ = v.Owner()
+	}
+	return owner
 }
 
 // Destination returns the cell to which the owner is moving the volumes of a replica, or 0.

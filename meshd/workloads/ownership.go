@@ -82,6 +82,17 @@ func (p *ownership) gate(view *workloadView, slot uint16) (start, stop bool, why
 	return p.volumes.Gate(view.key, slot)
 }
 
+// hasLostFormerVolumes reports whether another cell owns the volumes of a local instance that an update takes them from. The gate
+// concerns only the volumes of the spec in effect, and the update may never replace that instance.
+func (p *ownership) hasLostFormerVolumes(view *workloadView, l *localInstance) bool {
+	if len(l.spec.Volumes) == 0 || l.spec.GroupName(view.key) == view.group {
+		return false
+	}
+
+	owner := p.volumes.OwnerFor(view.key, l.slot, l.spec)
+	return owner != 0 && owner != p.self
+}
+
 // firstCell returns the cell that is proposed for the new volumes of a replica, or 0. That is where the oldest
 // reservation of the group is.
 func (p *ownership) firstCell(view *workloadView, slot uint16) (first wire.CellID) {

@@ -383,7 +383,7 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 		x.Fenced = mustStop && !mayBeOutdated
 	}
 
-	if l.exists() && view.predatesRestore(l.spec) && !mode.booting {
+	if l.exists() && !mode.booting && (view.predatesRestore(l.spec) || rc.ownership.hasLostFormerVolumes(view, l)) {
 		x.Fenced = true
 	}
 

@@ -17,6 +17,8 @@ import (
 type Volumes interface {
 	// Owner returns the cell to which a slot is pinned, dead or alive. There is none until the volumes exist.
 	Owner(key string, slot uint16) (cell wire.CellID, ok bool)
+	// OwnerFor is like Owner for the volumes of a revision that is no longer in effect. It returns 0 if they have no owner.
+	OwnerFor(key string, slot uint16, revision *workload.Spec) wire.CellID
 	// Gate reports whether the local instance may start, and whether it must stop now. Status shows the reason.
 	Gate(key string, slot uint16) (start, stop bool, why string)
 	// Paused reports whether a running instance cannot write, because its volumes lack a majority.
@@ -44,6 +46,13 @@ func (o *Orchestrator) VolumeChanged(name string) {
 	for _, view := range o.views.groups[group] {
 		o.queue.enqueue(view)
 		o.queue.enqueueProject(view)
+	}
+
+	for view := range o.cells.get(o.self).workloads {
+		usesGroup := func(l *localInstance) bool { return len(l.spec.Volumes) > 0 && l.spec.GroupName(view.key) == group }
+		if view.group != group && slices.ContainsFunc(view.local, usesGroup) {
+			o.queue.enqueue(view)
+		}
 	}
 }
 

@@ -21,6 +21,18 @@ var plannedMutants = []mutant{
 		suite: suite{"test/sim", "TestDrain_AServerStops"},
 	},
 	{
+		name:  "planned-handover-cannot-be-won",
+		file:  "meshd/volumes/synchronous/move.go",
+		edits: []edit{{" && l.canBeElected()", ""}},
+		suite: suite{"meshd/volumes/synchronous", "TestAHandoverWaitsUntil"},
+	},
+	{
+		name:  "planned-update-keeps-a-user-of-a-lost-volume",
+		file:  "meshd/workloads/ownership.go",
+		edits: []edit{{"return owner != 0 && owner != p.self", "return owner != 0 && false"}},
+		suite: suite{"test/sim", "TestUpdate_StopsAPredecessorThatHasLost"},
+	},
+	{
 		name:  "planned-update-breaks-an-upload",
 		file:  "meshd/workloads/decide/step.go",
 		edits: []edit{{" && !p.mayFinishRequests(r, x)", ""}},

@@ -74,3 +74,12 @@ func TestQueue_IsNotIdleWhileAFinishedInstanceHasToMakeWay(t *testing.T) {
 	s.AddChecker(eager)
 	s.release("stateful.db", "/bin/b", 3*time.Second, once, withVolume)
 }
+
+// The update drops the volume and fits no host, so the instance that uses the volume stays.
+func TestUpdate_StopsAPredecessorThatHasLostItsVolume(t *testing.T) {
+	t.Parallel()
+	play(t, Scenario{Cells: 3, Synchronous: true}, `
+		at 2s write 0 stateful.d replicas=1 image=/bin/a volume=true where=hostname=n0
+		at 40s write 0 stateful.d replicas=1 image=/bin/b where=disk=ssd
+		at 1m partition 0|1,2 for 30s`)
+}
