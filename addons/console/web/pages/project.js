@@ -78,7 +78,7 @@ function updates(p) {
 
   return Boolean(note) && ui.card('Updates', ui.table('updates', [note], [
     ['Schedule', note => note.nightly ? 'Every night' : 'By hand'],
-    ['Last check', note => h('time', ui.mono(f.dateTime(note.checked)), ' ', ui.muted(f.ago(note.checked)))],
+    ['Last run', note => h('time', ui.mono(f.dateTime(note.checked)), ' ', ui.muted(f.ago(note.checked)))],
     ['Result', result, {class: 'text'}],
   ]));
 }
