@@ -78,5 +78,12 @@ func Obstruct(t testing.TB, path string) (lift func()) {
 		file.Close()
 	})
 	t.Cleanup(lift)
+
+	// A daemon may have replaced the file before it became immutable.
+	obstructed, _ := file.Stat()
+	if current, err := os.Stat(path); err == nil && !os.SameFile(current, obstructed) {
+		lift()
+		return Obstruct(t, path)
+	}
 	return lift
 }
