@@ -383,8 +383,8 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 		x.Fenced = mustStop && !mayBeOutdated
 	}
 
-	if l.exists() && !mode.booting && (view.predatesRestore(l.spec) || rc.ownership.hasLostFormerVolumes(view, l)) {
-		x.Fenced = true
+	if l.exists() && !mode.booting {
+		x.Fenced = x.Fenced || view.predatesRestore(l.spec) || rc.ownership.hasLostFormerVolumes(view, l)
 	}
 
 	// Key hashes differ between clusters. An instance from before a join has data of its own, so it must not be stopped

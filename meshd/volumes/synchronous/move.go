@@ -106,7 +106,8 @@ func (l *leader) isDestinationReady() bool {
 	m := l.memberOn(l.destination)
 	hasData := m.GetVoter() && m.Responding && l.isClose(m)
 	isDue := l.since(l.decided) >= moveDelay || l.isShuttingDown() // a shutdown stops the workload in any case
-	return hasData && isDue && l.canBeElected() && l.volumes.IsPrepared(l.demand, l.destination)
+	canTakeOver := hasData && l.canBeElected()
+	return canTakeOver && isDue && l.volumes.IsPrepared(l.demand, l.destination)
 }
 
 // canBeElected reports whether the destination can expect a majority of the votes. blockd learns of a new replica from meshd, so
@@ -114,7 +115,8 @@ func (l *leader) isDestinationReady() bool {
 func (l *leader) canBeElected() bool {
 	return quorumOf(l.local).isMajority(func(m *blockpb.Member) bool {
 		cell := wire.CellID(m.Cell)
-		return cell == l.self || cell == l.destination || (m.Responding && l.alive(cell))
+		knowsDestination := m.Responding && l.alive(cell)
+		return cell == l.self || cell == l.destination || knowsDestination
 	})
 }
 
