@@ -282,6 +282,8 @@ func (c *change) apply(ctx context.Context) error {
 	if err := c.checkOpenPorts(ctx); err != nil {
 		return err
 	}
+
+	c.onlyCompletes = c.onlyCompletes || c.changesNothing()
 	if proceed, err := c.confirm(c.app, c.risks); !proceed {
 		return err
 	}
@@ -299,6 +301,13 @@ func (c *change) apply(ctx context.Context) error {
 		return err
 	}
 	return c.reportMissed()
+}
+
+// changesNothing reports whether the hosts and their copy of the cluster file are already as the command would leave them.
+func (c *change) changesNothing() bool {
+	hasSteps := c.prepare != nil || c.onceAgreed != nil
+	differs := slices.ContainsFunc(c.differences(), func(d difference) bool { return len(d.Changes) > 0 })
+	return !hasSteps && !differs && len(c.secrets) == 0 && c.file.String() == c.applied.String()
 }
 
 // reportMissed returns an error if the command has left out something that it was asked to do.

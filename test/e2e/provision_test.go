@@ -153,6 +153,8 @@ func (p provisioning) awaitPage(cell int, want string) {
 func (p provisioning) editPolicy() {
 	p.expect(1, "colloid cluster policy add runnerd 'port_min many'", "port_min", "no host was changed")
 	p.shell("colloid cluster policy add runnerd 'port_min 25'; ssh host3 grep -x \"'port_min 25'\" /etc/colloid/runnerd.policy")
+	p.shell(`echo n | script -qec "colloid cluster policy add runnerd 'port_min 25'" /dev/null`, "root@host1: unchanged")
+	p.expect(1, `echo n | script -qec "colloid cluster policy add runnerd 'port_min 26'" /dev/null`, "[y/N]")
 	p.expect(1, "colloid cluster policy add mountd 'sync_volumes true' 'sync_volumes false'", "given twice", "no host was changed")
 	p.shell("grep 'port_min 25' colloid.cluster")
 	p.shell("colloid cluster policy rm runnerd port_min; ssh host3 '! grep ^port_min /etc/colloid/runnerd.policy'", "- port_min 25")
