@@ -3,6 +3,7 @@ package clitest
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
@@ -203,7 +204,9 @@ func (c *Cluster) recordRelease(host string, payload []byte) ([]byte, error) {
 	return jsonReply(c, host, "record release", api.Release{ID: release.ID, Number: release.Number})
 }
 
-func (c *Cluster) serve(host string, connection net.Conn) {
+// serve answers the requests of a connection until ctx ends. A command need not wait for every reply, and the test may change the
+// cluster as soon as the command has returned.
+func (c *Cluster) serve(ctx context.Context, host string, connection net.Conn) {
 	defer connection.Close()
 
 	for {
@@ -229,9 +232,13 @@ func (c *Cluster) serve(host string, connection net.Conn) {
 			return
 		}
 
-		c.mutex.Lock()
-		text, err := c.answer(host, api.Code(code), payload)
-		c.mutex.Unlock()
+		var text []byte
+		c.Locked(func() {
+			err = ctx.Err()
+			if err == nil {
+				text, err = c.answer(host, api.Code(code), payload)
+			}
+		})
 
 		frames := api.AppendReply(nil, text)
 		if refusal, isRefusal := errors.AsType[*api.ReplyError](err); isRefusal {

@@ -5,6 +5,7 @@
 package clitest
 
 import (
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"io"
@@ -224,7 +225,7 @@ func (c *Cluster) keyFile() string { return filepath.Join(filepath.Dir(c.Socket)
 func (c *Cluster) isSigned() bool { return !c.Store.Root.IsZero() }
 
 func (c *Cluster) listenAPI() {
-	c.listener = c.listen("unix", c.Socket, func(connection net.Conn) { c.serve(localHost, connection) })
+	c.listener = c.listen("unix", c.Socket, func(connection net.Conn) { c.serve(context.Background(), localHost, connection) })
 }
 
 func (c *Cluster) listen(network, path string, serve func(net.Conn)) net.Listener {

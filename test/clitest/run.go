@@ -65,7 +65,7 @@ func Run(input string, variables map[string]string, arguments ...string) Result 
 // RunRemotely runs a command on the operator's machine. The variables must lead to a context with some of [Hosts].
 func (c *Cluster) RunRemotely(variables map[string]string, input string, arguments ...string) Result {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
+	defer c.Locked(cancel)
 
 	waiting, stopWaiting := context.WithCancel(ctx)
 	defer stopWaiting()
@@ -108,7 +108,7 @@ func (c *Cluster) logIn(ctx context.Context, host string) (io.ReadWriteCloser, e
 
 	dial := func() (net.Conn, error) {
 		ours, theirs := net.Pipe()
-		go c.serve(host, theirs)
+		go c.serve(ctx, host, theirs)
 		return ours, nil
 	}
 	server := &relay.Server{
