@@ -12,7 +12,7 @@ import (
 const (
 	// elementsPerMessage keeps a netlink attribute below 64 KiB.
 	elementsPerMessage = 400
-	// socketBuffer must hold a whole transaction, and all its acknowledgements.
+	// socketBuffer must hold a whole transaction, and the kernel's echo of its rules.
 	socketBuffer = 64 << 20
 )
 
