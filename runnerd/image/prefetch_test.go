@@ -245,13 +245,7 @@ func TestPullPreemptsPrefetchImport(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	took := time.Since(start)
-	select {
-	case <-done:
-		t.Log("the other import finished too early")
-	default:
-		t.Logf("the foreground pull took %v", took)
-	}
+	t.Logf("the foreground pull took %v; the prefetch had ended by then: %t", time.Since(start), len(done) > 0)
 
 	if err := <-done; err != nil {
 		t.Fatal(err)
