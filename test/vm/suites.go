@@ -15,7 +15,7 @@ import (
 // suite is a test binary and the tests to run from it.
 type suite struct {
 	name, packagePath, run string
-	leave                  string // tests to skip because they are slow under emulation and run elsewhere
+	leave                  string // tests that run elsewhere, because they are slow under emulation or need a program that the VM lacks
 	counted                bool   // a benchmark; its guest's clock advances by instruction count
 	old                    bool   // it runs on Linux 5.10
 	onRequest              bool   // it runs only if -only names it
@@ -47,7 +47,7 @@ var suites = []suite{
 	{name: "old-store", packagePath: "./runnerd/image/store", run: "Owners|WhiteoutsStay|Idempotent", old: true},
 	{name: "old-datapath", packagePath: "./bpfd/datapath", run: "./^from", leave: "XDPEncapsulates|Maglev", old: true},
 	{name: "old-balancer", packagePath: "./bpfd/balancer", run: ".", old: true},
-	{name: "old-firewall", packagePath: "./bpfd/firewall", run: ".", leave: "DockersChain|FirewallThatDrops", old: true},
+	{name: "old-firewall", packagePath: "./bpfd/firewall", run: ".", leave: "DockersChain|FirewallThatDrops|NftCanList", old: true},
 	{name: "old-cgroup", packagePath: "./runnerd/cgroup", run: "Deadline|RealGroups", old: true},
 	{name: "old-bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths|VIP", old: true},
 	{name: "old-podnet", packagePath: "./runnerd/podnet", run: "^TestPublishedPort|IPv6Clients|UDPFlow", old: true},
